@@ -3,7 +3,7 @@
 A full run writes its results to docs/measured/locks.md and servers.md. It also updates the figures
 that `holdfast choose` shows.
 
-With ``--engine redis``, only that backend is measured. With ``--quick``, all measurements are shorter. Both only print
+With ``--engine redis``, only that engine is measured. With ``--quick``, all measurements are shorter. Both only print
 their results. Add ``--publish`` to ``--quick`` to write the files as well.
 """
 
@@ -143,7 +143,7 @@ def publish(page: str, server_costs: dict[str, costs.Costs]) -> None:
 
 
 def measure(name: str, effort: Effort, say: Say, leave_out: Say) -> report.Found:
-    """Start a server for the backend ``name``, and benchmark every lock library on it.
+    """Start a server for the engine ``name``, and benchmark every lock library on it.
 
     ``effort`` sets how long and how often to measure. The callback ``say`` gets progress messages. The callback
     ``leave_out`` gets a message for each library that is not installed or fails.

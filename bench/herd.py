@@ -3,7 +3,7 @@
 Two operations are measured: one more client joins the queue, and the lock passes to the next waiter. The costs come
 from statistics that the server reports.
 
-``python -m bench.herd [BACKEND …]`` prints a table for each named backend, or for all of them.
+``python -m bench.herd [ENGINE …]`` prints a table for each named engine, or for all of them.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def _etcd() -> Iterator[tuple[str, Read]]:
 
 FAR = (10, 100, 1_000, 10_000)
 NEAR = (10, 100, 1_000, 3_000)
-"""The numbers of waiting clients to test on backends where each new waiter reads the lock's whole queue. There, 10,000
+"""The numbers of waiting clients to test on engines where each new waiter reads the lock's whole queue. There, 10,000
 waiters would take minutes.
 """
 
@@ -88,7 +88,7 @@ ENGINES: Mapping[str, tuple[Callable[[], Placed], tuple[int, ...], float | None]
 
 
 def table(name: str, rows: Mapping[int, tuple[Costs, Costs]]) -> str:
-    """Return a Markdown table of the server's costs on the backend ``name``, with a row for each number of
+    """Return a Markdown table of the server's costs on the engine ``name``, with a row for each number of
     clients waiting for a lock.
 
     A row shows the cost of passing the lock to the next waiter, and of adding one more waiter. Each cost is also shown
@@ -109,7 +109,7 @@ def table(name: str, rows: Mapping[int, tuple[Costs, Costs]]) -> str:
 
 
 def main(*names: str) -> str:
-    """Benchmark long lock queues on the backends ``names``, or on all backends if none is given. Return a Markdown
+    """Benchmark long lock queues on the engines ``names``, or on all engines if none is given. Return a Markdown
     table of server costs for each.
     """
     parts = []

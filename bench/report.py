@@ -71,7 +71,7 @@ def brief(value: float) -> str:
 
 
 def section(found: Found) -> str:
-    """Format ``found``, the lock benchmark's results for one backend, as a section of the Markdown report."""
+    """Format ``found``, the lock benchmark's results for one engine, as a section of the Markdown report."""
     parts = [f"## {found.engine.title}\n", f"{found.version}.\n", *_pairs(found)]
     for (processes, inside_s), rows in found.contests.items():
         if rows:

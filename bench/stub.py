@@ -71,7 +71,7 @@ class AsyncStubConnection:
 
 
 class StubEngine(RedisEngine):
-    """A version of holdfast's Redis backend that needs no server. Its fake connections return canned replies."""
+    """A version of holdfast's Redis engine that needs no server. Its fake connections return canned replies."""
 
     def __init__(self) -> None:
         super().__init__("redis://localhost", "")

@@ -67,7 +67,7 @@ def section(groups: Mapping[str, Iterable[Target]]) -> str:
 
 
 def of_locks(found: Found) -> Iterator[Target]:
-    """Check one backend's lock benchmark results, ``found``, and yield each performance target with its outcome."""
+    """Check one engine's lock benchmark results, ``found``, and yield each performance target with its outcome."""
     if found.engine.name in _OF_ENGINE:
         yield from _OF_ENGINE[found.engine.name](found)
 

@@ -46,7 +46,7 @@ class Effort(NamedTuple):
     counting_s: float = 0.4
     """The duration in seconds of an extra run that counts the commands sent while processes compete for a lock.
 
-    The extra run is needed only on backends where counting slows down the server.
+    The extra run is needed only on engines where counting slows down the server.
     """
     contests: tuple[tuple[int, float], ...] = ((8, 0.001), (MANY, 0.0))
     """The lock contention scenarios to run, as pairs of (competing processes, seconds that
@@ -55,7 +55,7 @@ class Effort(NamedTuple):
     queue_contests: tuple[tuple[int, float], ...] = ((MANY, 0.001),)
     """Extra contention scenarios for fair locks only, as pairs of (processes, seconds that each acquisition is held).
 
-    They run only on backends that set ``compares_queues``.
+    They run only on engines that set ``compares_queues``.
     """
     kills: int = 5
     """How many times the Kubernetes election benchmark kills the leader, and how many times
@@ -86,7 +86,7 @@ Values at the same index were measured at about the same time, so they can be co
 
 
 def available(of: Engine, urls: Urls, leave_out: Say) -> list[Peer]:
-    """Return the lock libraries for the backend ``of`` that are installed and working.
+    """Return the lock libraries for the engine ``of`` that are installed and working.
 
     For each library that is skipped, call ``leave_out`` with a message that says why.
     """
@@ -113,7 +113,7 @@ def available(of: Engine, urls: Urls, leave_out: Say) -> list[Peer]:
 def pairs(of: Engine, url: str, peers: list[Peer], effort: Effort) -> tuple[Figures, dict[str, Figures]]:
     """Time how long each library in ``peers`` takes to acquire and release an uncontended lock.
 
-    ``of`` is the backend, and ``effort`` sets the number of rounds and repetitions.
+    ``of`` is the engine, and ``effort`` sets the number of rounds and repetitions.
 
     Return two dicts, both keyed by library. The first has the latency seen by the client. The second has the server's
     time for each metric, such as CPU time. All results are lists with one median per round, in microseconds.
@@ -256,7 +256,7 @@ Contests = dict[tuple[int, float], dict[str, Figures]]
 
 
 def contests(of: Engine, urls: Urls, peers: list[Peer], effort: Effort, say: Say, leave_out: Say) -> Contests:
-    """Benchmark each lock library in ``peers`` on the backend ``of``, with many processes competing for one lock.
+    """Benchmark each lock library in ``peers`` on the engine ``of``, with many processes competing for one lock.
 
     ``urls`` has the running servers, and ``effort`` sets the scenarios and the number of rounds. ``say`` receives
     progress messages. If a library fails, ``leave_out`` receives the error message, and later rounds skip that library.
@@ -357,7 +357,7 @@ def _measured(
 
     Each acquisition holds the lock for ``inside_s`` seconds.
 
-    Commands to the server are counted too, if the backend ``of`` supports it. Where counting slows down the server, it
+    Commands to the server are counted too, if the engine ``of`` supports it. Where counting slows down the server, it
     takes a separate run, which is made only with ``counts=True``.
 
     ``sent`` is updated with how often each command was sent per change of lock holder. Calls that do not

@@ -97,7 +97,7 @@ class StoreNodes(Backend):
         return client
 
     def engine(self) -> Any:
-        """Return a placeholder lock backend. Every simulated client must have one, but tests
+        """Return a placeholder lock engine. Every simulated client must have one, but tests
         of the store never use it.
         """
         return MemoryEngine()

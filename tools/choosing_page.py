@@ -15,7 +15,7 @@ PLACE = re.compile(r"(?<=<!-- table: deployments -->\n).*?(?=<!-- end -->)", re.
 
 
 def table() -> str:
-    """Return a Markdown table that compares the ways to deploy a lock backend, one per row.
+    """Return a Markdown table that compares the ways to deploy a lock engine, one per row.
 
     The columns show what happens after each kind of failure. The last column is the time to acquire and
     release an uncontended lock.
@@ -30,7 +30,7 @@ def table() -> str:
 
 
 def written(page: str) -> str:
-    """Take ``page``, the text of docs/choosing.md, and return it with its table of lock backends generated afresh."""
+    """Take ``page``, the text of docs/choosing.md, and return it with its table of lock engines generated afresh."""
     return PLACE.sub(f"\n{table()}\n", page)
 
 

@@ -61,7 +61,7 @@ def simulated(path: Path, of: str) -> list[Run]:
 def load_storm_result(folder: Path, of: str) -> Run:
     """Load the result of one run of ``holdfast storm``, the fault-injection test.
 
-    ``folder`` is the directory that the run wrote for one lock backend. ``of`` is the hash of the
+    ``folder`` is the directory that the run wrote for one lock engine. ``of`` is the hash of the
     git commit that was tested.
     """
     path = folder / "verdicts.json"
@@ -96,7 +96,7 @@ def _date(path: Path) -> str:
 
 
 def run_all(seeds: str, minutes: float) -> bool:
-    """Run the simulator, and then the fault-injection test ``holdfast storm`` on each lock backend.
+    """Run the simulator, and then the fault-injection test ``holdfast storm`` on each lock engine.
     Return whether all runs passed.
 
     ``seeds`` selects the simulator's random seeds, such as "1-20000". ``minutes`` is the duration of

@@ -27,9 +27,9 @@ PARTS = ("elections", "partitions", "sale", "storm")
 MEMBERS, COUNT, SHARING_TTL_S = 10, 1000, 3.0
 ROUNDS = 2
 SALES = ("redis", "postgres", "sqlite")
-"""The backends for the benchmark that runs an example shop and kills one of its workers every second.
+"""The engines for the benchmark that runs an example shop and kills one of its workers every second.
 
-After each kill the shop must wait for the dead worker's leases to end. On these backends they end soon.
+After each kill the shop must wait for the dead worker's leases to end. On these engines they end soon.
 """
 STORMS = ("redis", "sqlite")
 
@@ -81,7 +81,7 @@ def _elections(name: str) -> Election:
 
 
 def _partitions(name: str, rounds: int) -> dict[str, list[Round]]:
-    """Measure how soon each library assigns partitions to worker processes on the backend ``name``. Return
+    """Measure how soon each library assigns partitions to worker processes on the engine ``name``. Return
     the results for each library.
 
     The libraries take turns, ``rounds`` times. Every measurement gets a new server.

@@ -1,4 +1,4 @@
-"""The backends for the benchmark of leader election and partition assignment: how to start each server,
+"""The engines for the benchmark of leader election and partition assignment: how to start each server,
 and which lease TTL to use.
 """
 
@@ -22,7 +22,7 @@ from ..common import serving
 
 
 class FleetEngine(NamedTuple):
-    """The settings of one backend, such as Redis or etcd, in the benchmark of leader
+    """The settings of one engine, such as Redis or etcd, in the benchmark of leader
     election and partition assignment.
     """
 

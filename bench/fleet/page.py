@@ -1,5 +1,5 @@
 """Format the report of `make bench-fleet`: which performance targets were met, and the results
-for each backend and library.
+for each engine and library.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ class Target(NamedTuple):
 
 
 class Found(NamedTuple):
-    """All results of `make bench-fleet`. Each field is keyed by the backend's name, and has no entry for a
-    backend that was not measured.
+    """All results of `make bench-fleet`. Each field is keyed by the engine's name, and has no entry for an
+    engine that was not measured.
     """
 
     elections: Mapping[str, Election]
     sharing: Mapping[str, Mapping[str, Sequence[Round]]]
-    """The rounds of the partition assignment benchmark, as ``sharing[backend][library]``. The library
+    """The rounds of the partition assignment benchmark, as ``sharing[engine][library]``. The library
     key of holdfast is "owner".
     """
     sales: Mapping[str, Sale]

@@ -120,7 +120,7 @@ class Tooz(Viewer):
 KINDS: dict[str, type[Member]] = {"kazoo": Kazoo, "tooz": Tooz}
 
 ON = {"redis": ("tooz",), "zookeeper": ("kazoo", "tooz"), "etcd": ("tooz",)}
-"""The libraries that holdfast is compared with on each backend. On the other backends, tooz does
+"""The libraries that holdfast is compared with on each engine. On the other engines, tooz does
 not support group membership.
 """
 

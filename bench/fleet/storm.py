@@ -71,10 +71,10 @@ def _spread(values: Sequence[float]) -> str:
 
 
 def measure(name: str, minutes: float, members: int = MEMBERS, seed: int = 1) -> Storm:
-    """Run a fault-injection test on the backend ``name`` for ``minutes`` minutes, and return the results.
+    """Run a fault-injection test on the engine ``name`` for ``minutes`` minutes, and return the results.
 
     In the test, ``members`` processes elect a leader and divide work among themselves. All default faults that the
-    backend supports are injected.
+    engine supports are injected.
     """
     with started_target(name, TTL_S) as target, tempfile.TemporaryDirectory() as folder:
         unfit = impossible_faults(target, list(FAULTS))

@@ -31,7 +31,7 @@ ENGINES = (
     "kubernetes",
     "file",
 )
-"""The backends on which lock libraries are benchmarked. Each has a module of that name in this package, which describes
+"""The engines on which lock libraries are benchmarked. Each has a module of that name in this package, which describes
 it in the constant ``ENGINE``.
 """
 
@@ -68,7 +68,7 @@ class Peer(NamedTuple):
     baseline: bool = False
     """Whether this entry is only a baseline that shows the minimum cost of locking, rather than a usable lock."""
     at: str = ""
-    """The backend that this lock runs on, if it differs from the backend being benchmarked. For example, "postgres" for
+    """The engine that this lock runs on, if it differs from the engine being benchmarked. For example, "postgres" for
     the PostgreSQL advisory lock that is shown in the Redis results.
     """
 
@@ -80,7 +80,7 @@ class Peer(NamedTuple):
     @property
     def rival(self) -> bool:
         """Whether this lock counts as a competitor in holdfast's performance targets. holdfast's own locks, baselines
-        and locks on another backend do not.
+        and locks on another engine do not.
         """
         return not (self.ours or self.baseline or self.at)
 
@@ -102,7 +102,7 @@ class Peer(NamedTuple):
 
 
 class Engine(NamedTuple):
-    """A backend, such as Redis or etcd, together with the lock implementations that are benchmarked on it."""
+    """An engine, such as Redis or etcd, together with the lock implementations that are benchmarked on it."""
 
     name: str
     title: str
@@ -111,7 +111,7 @@ class Engine(NamedTuple):
     peers: tuple[Peer, ...]
     floor: str
     """The name of the entry in ``peers`` that serves as the baseline: the cheapest possible acquire
-    and release on this backend.
+    and release on this engine.
     """
     floor_note: str
     version: Callable[[str], str]
@@ -134,7 +134,7 @@ class Engine(NamedTuple):
     """
     stretch: int = 1
     """A multiplier for the duration of the benchmarks in which processes compete for one lock. It is above 1 on
-    backends where the processes are slow to join the lock's queue.
+    engines where the processes are slow to join the lock's queue.
     """
 
     def peer(self, name: str) -> Peer:
@@ -142,7 +142,7 @@ class Engine(NamedTuple):
 
 
 def engine(name: str) -> Engine:
-    """Return the benchmark's description of the backend ``name``: how to start its server, and which
+    """Return the benchmark's description of the engine ``name``: how to start its server, and which
     lock libraries to measure.
     """
     found = importlib.import_module(f".{name}", __name__).ENGINE
@@ -210,7 +210,7 @@ class OneUseLock:
         self._lock.release()
 
 
-# -- the locks that several backends share in the benchmark: holdfast's and tooz's
+# -- the locks that several engines share in the benchmark: holdfast's and tooz's
 
 
 @contextlib.contextmanager
@@ -252,7 +252,7 @@ STICKY = (
     Peer("holdfast, sticky, 5 ms", _sticky(_threads, batch_s=0.005), use="contended"),
 )
 """holdfast's locks with ``sticky=True``, which a process keeps after a release so that it can reuse them. They hardly
-ever contact the server, so they are benchmarked on one backend only.
+ever contact the server, so they are benchmarked on one engine only.
 """
 
 

@@ -1,7 +1,7 @@
 """The lock implementations that `make bench` compares on a single Redis server.
 
 The list also has one lock that does not use Redis, as a yardstick: PostgreSQL's advisory lock. It is the fastest
-first-come, first-served lock on any backend.
+first-come, first-served lock on any engine.
 """
 
 from __future__ import annotations

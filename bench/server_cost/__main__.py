@@ -1,7 +1,7 @@
 """Print the CPU time that a server spends and the bytes that it writes for each lock operation. holdfast is compared
 with a minimal hand-written lock.
 
-``python -m bench.server_cost postgres etcd`` measures the named backends. Without arguments, it measures all.
+``python -m bench.server_cost postgres etcd`` measures the named engines. Without arguments, it measures all.
 `make bench` writes holdfast's costs to docs/measured/servers.md, as multiples of the hand-written lock's costs.
 """
 

@@ -30,7 +30,7 @@ class ByHand(Protocol):
     """The operations whose cost to a server is benchmarked: taking, releasing and renewing a lock,
     and a compare-and-set write.
 
-    Each backend has a minimal implementation that uses the server's own commands. ``client`` is 0 or 1, and
+    Each engine has a minimal implementation that uses the server's own commands. ``client`` is 0 or 1, and
     selects one of two connections.
     """
 
@@ -214,7 +214,7 @@ class OnSqlite:
     """A minimal hand-written lock on SQLite, used as a benchmark baseline.
 
     Each lock is a table row, which stays after a release to remember the last fencing token. The database uses the same
-    PRAGMA settings as holdfast's SQLite backend.
+    PRAGMA settings as holdfast's SQLite engine.
     """
 
     def __init__(self, url: str) -> None:

@@ -1,4 +1,4 @@
-"""Run the soak test: repeat lock operations on every backend, and fail if memory or other resources leak.
+"""Run the soak test: repeat lock operations on every engine, and fail if memory or other resources leak.
 
 Start it with ``python -m bench.soak`` or `make soak`.
 """
@@ -32,7 +32,7 @@ HELD: Mapping[str, int] = {
     "etcd": 4_000,
     "postgres": 5_000,
 }
-"""For each backend, how many locks the soak test holds at once, unless --held is given."""
+"""For each engine, how many locks the soak test holds at once, unless --held is given."""
 
 COUNTS: Mapping[str, int] = {
     "names": 3_000,
@@ -44,7 +44,7 @@ COUNTS: Mapping[str, int] = {
 """How many operations each workload of the soak test performs, unless --count is given."""
 
 CYCLE: Mapping[str, int] = {"zookeeper": 3 * 4096, "etcd": 3 * 4096}
-"""For these backends, the number of lock names in a soak test is rounded up to a multiple of this value.
+"""For these engines, the number of lock names in a soak test is rounded up to a multiple of this value.
 
 Their clients cache up to 4,096 lock names and then start over. The test compares memory usage after a third of the
 names and after all of them. The rounding makes the cache equally full at both points.
@@ -52,7 +52,7 @@ names and after all of them. The rounding makes the cache equally full at both p
 
 
 def count_of(engine: str, part: str, held: int | None, count: int | None) -> int:
-    """Return how many operations the soak test's workload ``part`` should perform on the backend ``engine``.
+    """Return how many operations the soak test's workload ``part`` should perform on the lock ``engine``.
 
     For the workload "held", this is the number of locks to hold, and ``held`` overrides the default. For all others,
     ``count`` overrides it. The result may be rounded up, as `CYCLE` explains.

@@ -45,7 +45,7 @@ class Own(NamedTuple):
     descriptors: int
     threads: int
     stored: Stored | None
-    """How many entries holdfast's in-memory backend stores in the test process, or None with any other backend."""
+    """How many entries holdfast's in-memory engine stores in the test process, or None with any other engine."""
 
 
 class Client:
@@ -170,7 +170,7 @@ def _serve(pipe: Connection, kind: type[Work], url: str) -> None:
 def _own(url: str) -> Own:
     """Measure this process's memory, open file descriptors and threads.
 
-    If ``url`` names the in-memory backend, also count the entries that it stores.
+    If ``url`` names the in-memory engine, also count the entries that it stores.
     """
     stored = _memory(url) if url.startswith("memory:") else None
     for one in gc.get_objects():
@@ -190,13 +190,13 @@ def _own(url: str) -> Own:
 
 
 _had: Counter[str] = Counter()
-"""For each in-memory backend's URL, a running total of its tombstones, the records of released lock requests."""
+"""For each in-memory engine's URL, a running total of its tombstones, the records of released lock requests."""
 
 
 def _memory(url: str) -> Stored:
-    """Count the entries stored by the in-memory backend at ``url``, to check for leaks.
+    """Count the entries stored by the in-memory engine at ``url``, to check for leaks.
 
-    The backend's temporary records of released locks are not a leak. They are deleted here, and counted
+    The engine's temporary records of released locks are not a leak. They are deleted here, and counted
     separately as expiring entries.
     """
     engine = engine_for(url)

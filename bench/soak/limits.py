@@ -66,7 +66,7 @@ LIMITS: Mapping[str, Limit] = {
 NAME = 1.0
 """How many expiring entries a soak test may leave on the server for each lock name that it uses.
 
-This applies only to backends that remember a lock's last fencing token after the lock is released.
+This applies only to engines that remember a lock's last fencing token after the lock is released.
 """
 
 WAIT = 0.25

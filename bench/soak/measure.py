@@ -81,7 +81,7 @@ class Kept(NamedTuple):
 
 
 class Soaked(NamedTuple):
-    """The results of running one soak test workload on one backend. It passed if ``problems`` is empty."""
+    """The results of running one soak test workload on one engine. It passed if ``problems`` is empty."""
 
     operations: int
     seconds: float
@@ -95,7 +95,7 @@ class Soaked(NamedTuple):
 
 
 class Soak:
-    """Runs one soak test workload on one backend, measures resource usage, and records any leaks that it finds."""
+    """Runs one soak test workload on one engine, measures resource usage, and records any leaks that it finds."""
 
     def __init__(self, site: Site, client: Client, work: type[Work], patience_s: float) -> None:
         self.site, self.client, self.patience_s = site, client, patience_s
@@ -151,7 +151,7 @@ class Soak:
     def outlive(self) -> None:
         """Backdate the server's entries for unused locks, and check that clients then delete them.
 
-        Does nothing on backends where the server expires such entries itself.
+        Does nothing on engines where the server expires such entries itself.
         """
         if not self.site.age():
             return

@@ -8,7 +8,7 @@ from typing import Any
 from .measure import Soaked
 
 Results = Mapping[tuple[str, str], Soaked]
-"""The results of a soak test, keyed by (backend name, workload name)."""
+"""The results of a soak test, keyed by (engine name, workload name)."""
 
 HEAD = (
     "engine", "part", "operations", "time", "CPU client", "server", "client MB", "blocks", "descriptors", "threads",
@@ -22,7 +22,7 @@ stored: keys, rows or nodes that have no end; expiring: those that have one (the
 
 
 def table(results: Results) -> str:
-    """Format soak test results as a table with one row per backend and workload. Any failed
+    """Format soak test results as a table with one row per engine and workload. Any failed
     checks are listed below it.
     """
     rows = [HEAD, *(_row(engine, part, one) for (engine, part), one in results.items())]

@@ -1,4 +1,4 @@
-"""Start the servers for each backend of a soak test, and measure their stored entries, memory and CPU time."""
+"""Start the servers for each engine of a soak test, and measure their stored entries, memory and CPU time."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ IDLE_S = 3600.0
 
 
 class Site:
-    """A backend under a soak test, with methods that measure its servers' stored entries, memory and CPU time.
+    """An engine under a soak test, with methods that measure its servers' stored entries, memory and CPU time.
 
-    This base class is used for the in-memory backend, which has no servers. It reports zero for everything.
+    This base class is used for the in-memory engine, which has no servers. It reports zero for everything.
     """
 
     keeps_names = False
-    """Whether the backend still stores a lock's last fencing token for some time after the lock is released.
+    """Whether the engine still stores a lock's last fencing token for some time after the lock is released.
 
     That keeps tokens increasing even if a clock is set back.
     """
@@ -46,7 +46,7 @@ class Site:
     def age(self) -> bool:
         """Backdate the server's records of unused locks, so that clients will delete them as expired, and return True.
 
-        On backends that expire such records without help from clients, do nothing and return False.
+        On engines that expire such records without help from clients, do nothing and return False.
         """
         return False
 
@@ -63,7 +63,7 @@ class Site:
 
 
 class SqliteSite(Site):
-    """Measures the SQLite backend in a soak test.
+    """Measures the SQLite engine in a soak test.
 
     The stored entries are the database's rows, plus the marker files that show which processes are using the database.
     """
@@ -91,7 +91,7 @@ class SqliteSite(Site):
 
 
 class QuorumSite(Site):
-    """Measures the quorum backend in a soak test. That backend stores each lock on several
+    """Measures the quorum engine in a soak test. That engine stores each lock on several
     independent Redis servers.
     """
 
@@ -243,7 +243,7 @@ def _cpu_s(pid: int) -> float:
 
 @contextlib.contextmanager
 def serving(name: str) -> Iterator[Site]:
-    """Start the servers for the backend ``name``, such as "redis", and yield a `Site` that measures them.
+    """Start the servers for the engine ``name``, such as "redis", and yield a `Site` that measures them.
 
     Raises `NotInstalled` if the server program is not installed.
     """

@@ -68,7 +68,7 @@ class DistributedLock:
         ``timeout`` is the lock's TTL, not a time to wait: the lock expires after that many seconds. The result is also
         False if this object already holds the lock.
 
-        Raises `Unavailable` if the backend could not be reached, and `Misuse` if it does not support such a TTL.
+        Raises `Unavailable` if the engine could not be reached, and `Misuse` if it does not support such a TTL.
         """
         session = self._client.session
         claim_state = leases.new_claim_state(session, self._spec(timeout))

@@ -1,4 +1,4 @@
-"""Defines the interface that each storage backend, such as Redis or etcd, must implement. The code calls a backend an
+"""Defines the interface that each storage engine, such as Redis or etcd, must implement. The code calls an engine an
 engine. An engine builds requests, parses replies, and opens connections.
 
 The interface uses three more terms:
@@ -55,32 +55,32 @@ a delayed copy for this long.
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """The features and limits of one backend, such as Redis or etcd. Using a feature that the backend
+    """The features and limits of one engine, such as Redis or etcd. Using a feature that the engine
     lacks raises `Unsupported`.
     """
 
     engine: str
     scope: Scope
-    """Who can share locks through this backend: the threads of one process, the processes of one
+    """Who can share locks through this engine: the threads of one process, the processes of one
     machine, or several machines.
     """
     fair: bool
     """Whether waiting clients get a lock in the order in which they asked for it."""
     weighted: bool
-    """Whether the backend supports semaphores and read-write locks, besides exclusive locks."""
+    """Whether the engine supports semaphores and read-write locks, besides exclusive locks."""
     signals: bool
     cells: bool
     groups: bool
     survives_restart: bool
-    """Whether locks and stored values are kept when the backend's server restarts."""
+    """Whether locks and stored values are kept when the engine's server restarts."""
     token_survives_failover: bool
     """Whether fencing tokens keep increasing after a failover to a replica."""
     token_source: str
     min_ttl_s: float
     max_value_bytes: int
     ttl_s: float | None = None
-    """The default lease length in seconds on a backend that ties leases to client sessions, such as
-    ZooKeeper. None on other backends.
+    """The default lease length in seconds on an engine that ties leases to client sessions, such as
+    ZooKeeper. None on other engines.
 
     The length comes from the session's timeout: a lease lasts until it is released or the session ends. It cannot be
     handed to another process.
@@ -94,14 +94,14 @@ class Capabilities:
     leases may already have ended.
     """
     renewed_by_any: bool = True
-    """Whether any client of the backend can renew a lease. If False, only the client that requested the lock can."""
+    """Whether any client of the engine can renew a lease. If False, only the client that requested the lock can."""
 
 
 @dataclass(slots=True)
 class Request(Generic[T]):
-    """One request to a lock backend, such as Redis.
+    """One request to a lock engine, such as Redis.
 
-    ``body`` is the request in that backend's own format. ``parse`` converts the backend's reply into the result.
+    ``body`` is the request in that engine's own format. ``parse`` converts the engine's reply into the result.
     """
 
     op: str
@@ -110,7 +110,7 @@ class Request(Generic[T]):
 
 
 Deliver = Callable[[Signal], None]
-"""A callback that receives each notification from the lock backend. It must not block, and any thread may call it."""
+"""A callback that receives each notification from the lock engine. It must not block, and any thread may call it."""
 
 
 class BlockingLink(Protocol):
@@ -129,7 +129,7 @@ class BlockingLink(Protocol):
 
     @property
     def lifeline(self) -> int | None:
-        """A file descriptor that stays open while this client is alive. It is None unless the backend is SQLite.
+        """A file descriptor that stays open while this client is alive. It is None unless the engine is SQLite.
 
         On SQLite, holdfast treats the client as dead and frees its locks once the descriptor is closed. A child process
         that inherits the descriptor keeps it open.
@@ -146,7 +146,7 @@ class BlockingLink(Protocol):
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         """Send several requests to the server, and return a reply or an exception for each. They go out together if the
-        backend supports that, and otherwise one by one.
+        engine supports that, and otherwise one by one.
         """
         ...
 
@@ -205,7 +205,7 @@ class AsyncLink(Protocol):
 
 
 class Engine(Protocol):
-    """The driver for one backend that stores locks and other shared state, such as the Redis server at one URL.
+    """The driver for one engine that stores locks and other shared state, such as the Redis server at one URL.
 
     Its methods build requests and do no I/O. The requests are sent through the connections that
     `blocking_link` or `async_link` creates.
@@ -230,7 +230,7 @@ class Engine(Protocol):
         ...
 
     def async_link(self) -> AsyncLink:
-        """Create the object that manages an async client's connections to this backend, on the running event
+        """Create the object that manages an async client's connections to this engine, on the running event
         loop. It connects on first use.
         """
         ...
@@ -305,7 +305,7 @@ class Engine(Protocol):
         """Build a request that gives a lock's holder write access to the stored value named ``cell``. The reply
         contains the current value.
 
-        ``fence`` contains the holder's fencing token. Once the request has succeeded, the backend refuses writes with
+        ``fence`` contains the holder's fencing token. Once the request has succeeded, the engine refuses writes with
         older tokens. The request fails if a holder with a newer token has already opened the value.
 
         If the reply is lost, the request can safely be sent again.
@@ -326,7 +326,7 @@ class Engine(Protocol):
 
         Retries are safe: the server executes each ``op_id`` only once.
         """
-        # On every backend, the cost of this request must depend only on how much data it writes, not on how much
+        # On every engine, the cost of this request must depend only on how much data it writes, not on how much
         # the record already contains.
         ...
 

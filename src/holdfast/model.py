@@ -1,4 +1,4 @@
-"""The immutable data types that holdfast's client code exchanges with its storage backends, such as Redis.
+"""The immutable data types that holdfast's client code exchanges with its storage engines, such as Redis.
 
 They describe locks (`Turnstile`), requests for locks (`Claim`), the stored values that locks
 protect, and notifications.

@@ -1,6 +1,6 @@
 """Defines `Runtime`, the interface through which the code for locks and elections reaches the outside world.
 
-It covers the clock, requests to the backend, notifications and background work. The code for locks and elections uses
+It covers the clock, requests to the engine, notifications and background work. The code for locks and elections uses
 only this interface, and never imports a clock, socket, thread or event loop itself.
 """
 
@@ -110,7 +110,7 @@ class Runtime(Protocol):
         """
 
     async def unwatch(self, turnstile: Turnstile) -> None:
-        """Unsubscribe from the backend's notifications about the lock ``turnstile``."""
+        """Unsubscribe from the engine's notifications about the lock ``turnstile``."""
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         """Run ``cleanup`` to completion, even if the caller is interrupted or cancelled meanwhile.

@@ -272,10 +272,13 @@ def test_ctrl_c_at_a_terminal_reaches_cmd_once(on_sqlite: Commands) -> None:
     try:
         run = on_sqlite.holding(
             "x",
-            script="trap 'echo INT >> heard' INT",
+            script="trap 'echo INT >> heard' INT; trap ': > forwarded' USR1",
             stdin=theirs, stdout=theirs, stderr=theirs,
             preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),
         )  # fmt: skip
+        # While `run` is still starting CMD, it cannot know whether CMD got a Ctrl-C, and passes it on.
+        run.send_signal(signal.SIGUSR1)
+        eventually((on_sqlite.folder / "forwarded").exists)
         os.write(ours, b"\x03")
         heard = on_sqlite.folder / "heard"
         eventually(heard.exists)

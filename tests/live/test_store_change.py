@@ -260,7 +260,7 @@ def test_a_second_store_of_a_name_and_two_names_for_one_server_are_refused(
     nodes: QuorumServers, client: holdfast.sync.Client, name: str
 ) -> None:
     StoreAdmin.create(client, name, some(nodes, 0, 1, 2))
-    with pytest.raises(Misuse, match="already exists on this backend, with different nodes or settings"):
+    with pytest.raises(Misuse, match="already exists on this engine, with different nodes or settings"):
         StoreAdmin.create(client, name, some(nodes, 3, 4, 5))
     twice = {**some(nodes, 3, 4), "n5": nodes.servers[4].url.replace("127.0.0.1", "localhost")}
     with pytest.raises(Misuse, match="the same server is listed under two names"):

@@ -254,7 +254,7 @@ def test_an_outage_is_said_and_survived(redis_server: RedisServer, tmp_path: Pat
     try:
         watch = Watch(on, "--interval", "0.2")
         redis_server.kill()
-        watch.says("the backend cannot be reached")
+        watch.says("the engine cannot be reached")
         redis_server.start()
         watch.says("the engine answers again")
         with connect(on, "web-1:1") as client, client.group("workers").join():
@@ -328,7 +328,7 @@ def test_on_a_terminal_an_outage_is_said(
         live = screen(on, "watch", "--interval", "0.2", columns=60, lines=10)
         live.shows("nobody holds anything")
         redis_server.kill()
-        live.shows("the backend has been unreachable for")
+        live.shows("the engine has been unreachable for")
         redis_server.start()
         live.forget()
         live.shows("q ends")

@@ -42,7 +42,7 @@ def said(*options: str) -> str:
         (("--rival", "hope"), "'hope' is not a valid choice; choose from: redis-py, python-redis-lock, pottery"),
         (("--rival", "kazoo", *GIVEN), "--rival cannot be combined with --engine"),
         (("--engine", "rdeis"),
-         "neither a URL nor one of the backends that can be started for the test: sqlite, redis, quorum"),
+         "neither a URL nor one of the engines that can be started for the test: sqlite, redis, quorum"),
         (("--engine", "redsi://x"), "no engine is called 'redsi'"),
         (("--engine", "memory://"), "serves one process only"),
         (
@@ -52,7 +52,7 @@ def said(*options: str) -> str:
         ),
         (("--engine", "redis://me:secret@h.example"), "me:***@h.example"),
         (("--engine", "sqlite", "--faults", "silence"),
-         "cannot route connections to this backend through its proxy"),
+         "cannot route connections to this engine through its proxy"),
         (("--engine", "sqlite", "--faults", "flush"), "a server that the test has started itself"),
         ((*GIVEN, "--faults", "restart"), "a server that the test has started itself"),
         (("--engine", "redis+quorum://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "--workload", "semaphore"),

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class Client(AsyncClientBase):
-    """An asyncio or trio client for one lock backend, such as Redis. `holdfast.aio.connect` returns one.
+    """An asyncio or trio client for one lock engine, such as Redis. `holdfast.aio.connect` returns one.
 
     Its methods create locks, semaphores, cells (values that only a lock's holder may write), groups, elections
     and partitions. Creating these sends no request. The client connects on first use, so you can create it at
@@ -116,7 +116,7 @@ class Client(AsyncClientBase):
     def election(self, name: str, ttl_s: float | None = None, on_unsure: OnUnsure = "stop") -> Election:
         """Return the leader election called ``name``, in which one of many processes leads at a time.
 
-        A leader that dies is replaced within ``ttl_s`` seconds. The default is 15. On backends that tie leases to a
+        A leader that dies is replaced within ``ttl_s`` seconds. The default is 15. On engines that tie leases to a
         client session, such as ZooKeeper, it is the session timeout.
 
         ``on_unsure`` says what happens if the leader fails to renew its lease. With the default, ``"stop"``, it stops
@@ -131,7 +131,7 @@ class Client(AsyncClientBase):
         Processes that join under the same ``name`` share the partitions, and must all pass the same ``count``.
 
         If a process dies, the others take over its partitions within ``ttl_s`` seconds. The default is 15 seconds, or
-        the session timeout on a backend such as ZooKeeper.
+        the session timeout on an engine such as ZooKeeper.
         """
         ttl_s = lock_options.ttl_of(self.capabilities, ttl_s)
         return Partitions(self, membership.member_turnstile(self.capabilities, name, count, ttl_s), ttl_s)
@@ -185,7 +185,7 @@ def connect(
     renewer: RenewerKind = "here",
     hang_s: float = HANG_S,
 ) -> Client:
-    """Return a client for an engine (the backend that stores the locks). The client connects when it is first used.
+    """Return a client for an engine (the service that stores the locks). The client connects when it is first used.
 
     - ``target``: the engine, as a URL such as ``redis://localhost`` or a client object of redis-py, kazoo or psycopg.
       The default is the environment variable HOLDFAST_URL, or else an SQLite file that this machine's processes share.

@@ -32,7 +32,7 @@ class Group:
         The membership lasts until the lease is released or lost, or the client is closed. Discarding the returned
         object does not end it. ``payload``, at most 4096 bytes, is shown to all who list the members.
 
-        If this process dies, it stays listed for at most ``ttl_s`` seconds. The default is 15. On backends that tie
+        If this process dies, it stays listed for at most ``ttl_s`` seconds. The default is 15. On engines that tie
         leases to a client session, such as ZooKeeper, it is the session timeout.
         """
         session = self._client.session
@@ -44,7 +44,7 @@ class Group:
     async def members(self, timeout_s: float | None = None) -> list[Member]:
         """Return the live members of this group of processes, in the order in which they joined.
 
-        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         return await groups.members(self._client.session, self._turnstile, timeout_s)
@@ -73,7 +73,7 @@ class Group:
         ``10 ** -threshold``, and the default is 8.
 
         The iterator ends after ``timeout_s`` seconds without an event; by default it never ends. It waits through
-        outages of the backend, but raises `Unavailable` if it times out during one.
+        outages of the engine, but raises `Unavailable` if it times out during one.
         """
         session = self._client.session
         return follow(session, groups.MemberEvents(session, self._turnstile, threshold), timeout_s)
@@ -86,7 +86,7 @@ class Group:
         ``threshold`` tolerates a longer silence. At the default of 8, the chance that a healthy member is
         silent for that long is 1 in ``10 ** 8``.
 
-        Raises `Unavailable` if the backend cannot be reached.
+        Raises `Unavailable` if the engine cannot be reached.
         """
         health = Health(self._client.session, self._turnstile, threshold)
         await health._open()  # pyright: ignore[reportPrivateUsage]

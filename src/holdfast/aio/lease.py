@@ -32,7 +32,7 @@ class Lease(AsyncLeaseBase):
         That process must pass the string to `Client.attach` before the lease expires.
 
         Raises `LeaseLost` if the lease was already lost. Raises `Misuse` if the lock was created with ``sticky=True``,
-        because the client keeps such a lease for reuse. Raises `Unsupported` if the backend ties leases to their
+        because the client keeps such a lease for reuse. Raises `Unsupported` if the engine ties leases to their
         client's connection or session.
         """
         return await leases.detach(self._session, self._claim_state)

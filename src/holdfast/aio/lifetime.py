@@ -57,7 +57,7 @@ class AsyncClientBase(OneInProcess):
 
     @property
     def capabilities(self) -> Capabilities:
-        """The features and guarantees of the backend that this client uses, such as Redis or etcd."""
+        """The features and guarantees of the engine that this client uses, such as Redis or etcd."""
         return self._engine.capabilities
 
     @property

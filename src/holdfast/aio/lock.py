@@ -51,7 +51,7 @@ class Lock:
         The lock stays held until `release` or `Lease.release` is called, even if this task ends or the
         returned lease is discarded.
 
-        Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the backend could not be reached.
+        Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the engine could not be reached.
         In both cases, the lock was not acquired.
         """
         if foreign:

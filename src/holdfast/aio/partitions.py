@@ -102,7 +102,7 @@ class Partitions:
         """Return which worker process owns each numbered part (partition) of the work. Parts that are moving
         between workers are left out.
 
-        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         return await assigner.owners(self._client.session, self._turnstile, timeout_s)
@@ -111,7 +111,7 @@ class Partitions:
         """Return which worker process should own each numbered part (partition) of the work. The result also lists
         recent reassignments, with their times and reasons.
 
-        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         return await assigner.read(self._client.session, self._turnstile, timeout_s)

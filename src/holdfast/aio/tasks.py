@@ -53,7 +53,7 @@ class TaskRuntime(Runtime, Protocol):
         ...
 
     async def close(self) -> None:
-        """Close the connections to the engine (the backend that stores the locks), and cancel all background tasks."""
+        """Close the connections to the engine (the service that stores the locks), and cancel all background tasks."""
         ...
 
 

@@ -1,7 +1,7 @@
-"""The logic of the command `holdfast choose`, which recommends a lock backend or a consistent-hashing algorithm. The
+"""The logic of the command `holdfast choose`, which recommends a lock engine or a consistent-hashing algorithm. The
 recommendation is based on the user's answers to some questions, and on benchmark results.
 
-Modules for choosing a lock backend:
+Modules for choosing a lock engine:
 
 - `lock_questions` has the questions for the user.
 - `deployments` describes the server setups that can be recommended.

@@ -1,4 +1,4 @@
-"""Ranks the candidates, such as lock backends, that the command `holdfast choose` could recommend.
+"""Ranks the candidates, such as lock engines, that the command `holdfast choose` could recommend.
 
 First, rules exclude the candidates that do not meet the user's requirements. Then criteria, such as speed, rank the
 rest in order of importance. No weighted score is computed.
@@ -27,9 +27,9 @@ measured on a shared machine.
 
 @dataclass(frozen=True)
 class Rule(Generic[C]):
-    """A user's requirement, used to rule out lock backends or hashing algorithms before one is recommended.
+    """A user's requirement, used to rule out lock engines or hashing algorithms before one is recommended.
 
-    ``broken`` is a function that checks one backend or algorithm. It returns why the requirement is
+    ``broken`` is a function that checks one engine or algorithm. It returns why the requirement is
     not met, or None if it is.
     """
 
@@ -39,10 +39,10 @@ class Rule(Generic[C]):
 
 @dataclass(frozen=True)
 class Criterion(Generic[C]):
-    """A measure, such as latency, for ranking lock backends or hashing algorithms in order to recommend one."""
+    """A measure, such as latency, for ranking lock engines or hashing algorithms in order to recommend one."""
 
     title: str
-    # Returns a measurement, such as a lock backend's latency. None means "not measured", and ranks last.
+    # Returns a measurement, such as a lock engine's latency. None means "not measured", and ranks last.
     figure: Callable[[C], float | None]
     # Formats a measurement for display.
     shown: Callable[[float], str]
@@ -52,7 +52,7 @@ class Criterion(Generic[C]):
     tolerance: float = 1.0
 
     def sort_key(self, candidate: C) -> float:
-        """Return a sort key that puts the best ``candidate`` first, for example the lock backend with the lowest
+        """Return a sort key that puts the best ``candidate`` first, for example the lock engine with the lowest
         latency. Candidates that were not measured come last.
         """
         figure = self.figure(candidate)
@@ -61,7 +61,7 @@ class Criterion(Generic[C]):
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` is at least nearly as good as ``best``. For example, is this lock backend nearly
+        """Return whether ``candidate`` is at least nearly as good as ``best``. For example, is this lock engine nearly
         as fast as the fastest one?
 
         "Nearly" means worse by at most the factor ``self.tolerance``.
@@ -84,7 +84,7 @@ class Criterion(Generic[C]):
 
 @dataclass(frozen=True)
 class RankedCandidate(Generic[C]):
-    """One entry in a ranked list of lock backends or hashing algorithms to recommend to a user.
+    """One entry in a ranked list of lock engines or hashing algorithms to recommend to a user.
 
     ``behind`` says why it lost to the winner, and is empty for the winner itself.
     """
@@ -95,7 +95,7 @@ class RankedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RefusedCandidate(Generic[C]):
-    """A lock backend or hashing algorithm that cannot be recommended to a user. ``reasons`` says which of the
+    """A lock engine or hashing algorithm that cannot be recommended to a user. ``reasons`` says which of the
     user's requirements it fails.
     """
 
@@ -105,7 +105,7 @@ class RefusedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RankedChoice(Generic[C]):
-    """The result of comparing several candidates, such as lock backends, in order to recommend one to a user.
+    """The result of comparing several candidates, such as lock engines, in order to recommend one to a user.
 
     ``ranked`` has those that meet the user's requirements, best first. ``refused`` has the others, nearest miss first.
     ``criteria`` names what was compared, such as speed.
@@ -117,19 +117,19 @@ class RankedChoice(Generic[C]):
 
     @property
     def best(self) -> C | None:
-        """The lock backend or hashing algorithm to recommend, or None if none meets the user's requirements."""
+        """The lock engine or hashing algorithm to recommend, or None if none meets the user's requirements."""
         return self.ranked[0].candidate if self.ranked else None
 
     @property
     def runner_up(self) -> RankedCandidate[C] | None:
-        """The second-best lock backend or hashing algorithm to recommend, or None if fewer than two
+        """The second-best lock engine or hashing algorithm to recommend, or None if fewer than two
         meet the user's requirements.
         """
         return self.ranked[1] if len(self.ranked) > 1 else None
 
 
 def choose(candidates: Sequence[C], rules: Sequence[Rule[C]], criteria: Sequence[Criterion[C]]) -> RankedChoice[C]:
-    """Rank ``candidates``, such as lock backends, in order to recommend one. Those that break one of
+    """Rank ``candidates``, such as lock engines, in order to recommend one. Those that break one of
     the ``rules`` are excluded.
 
     ``criteria`` are the measures to rank by, most important first. Candidates that are equal in

@@ -65,7 +65,7 @@ class Deployment:
     faults: Mapping[str, FaultOutcome]
     reach: str = "many"
     engine: str = ""
-    """The backend's name, such as "Redis", as it appears in the headings of the benchmark
+    """The engine's name, such as "Redis", as it appears in the headings of the benchmark
     report `docs/measured/locks.md`.
     """
     setting_of: str = ""
@@ -157,7 +157,7 @@ DEPLOYMENTS = (
         {
             "restart": FaultOutcome(
                 KEPT,
-                "this backend needs no server; if a client restarts, everything that was committed is kept",
+                "this engine needs no server; if a client restarts, everything that was committed is kept",
                 "test_what_killed_writers_had_committed_is_recovered_from_the_log",
             ),
             "power": FaultOutcome(

@@ -1,4 +1,4 @@
-"""Benchmarks locks on a backend. `holdfast choose lock --measure` uses this code, and it also produced the benchmark
+"""Benchmarks locks on an engine. `holdfast choose lock --measure` uses this code, and it also produced the benchmark
 results that come with holdfast.
 """
 
@@ -19,7 +19,7 @@ from .takeover import takeover_s
 
 TTL_S = 2.0
 """The lease length, in seconds, for the benchmark that kills a lock's holder and times how soon a waiter gets the lock.
-It is the shortest length that every backend supports.
+It is the shortest length that every engine supports.
 """
 SESSION_TTL_S = 1.75
 """The lease length, in seconds, for benchmarking how soon ZooKeeper frees a killed holder's lock.

@@ -12,7 +12,7 @@ C = TypeVar("C")
 
 
 def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], title: Callable[[C], str]) -> None:
-    """Print why a lock backend or hashing algorithm is being recommended to the user, and name the runner-up."""
+    """Print why a lock engine or hashing algorithm is being recommended to the user, and name the runner-up."""
     best = choice.best
     assert best is not None
     others = len(choice.ranked) - 1
@@ -29,7 +29,7 @@ def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], titl
 
 
 def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Print the lock backends or hashing algorithms that cannot be recommended, each with the user's
+    """Print the lock engines or hashing algorithms that cannot be recommended, each with the user's
     requirements that it fails.
     """
     if choice.refused:
@@ -39,7 +39,7 @@ def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
 
 
 def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Tell the user that no lock backend or hashing algorithm meets all their requirements, and
+    """Tell the user that no lock engine or hashing algorithm meets all their requirements, and
     list those that come closest.
     """
     show_text("Nothing meets all requirements. The closest:")
@@ -58,7 +58,7 @@ def show_answers(flags: dict[str, str]) -> None:
 def choice_as_dict(
     choice: RankedChoice[C], key: Callable[[C], str], about: Callable[[C], dict[str, Any]]
 ) -> dict[str, Any]:
-    """Convert ``choice``, a ranking of lock backends or hashing algorithms, to a dictionary for JSON output.
+    """Convert ``choice``, a ranking of lock engines or hashing algorithms, to a dictionary for JSON output.
 
     The function ``key`` returns the name of one ranked item. The function ``about`` returns its other JSON
     fields, such as its speed.

@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast choose``, which recommends a lock backend or a consistent-hashing algorithm."""
+"""The subcommand ``holdfast choose``, which recommends a lock engine or a consistent-hashing algorithm."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ Exit code: 1 if nothing meets all requirements.
 def command() -> None: ...
 
 
-@command.command("lock", help=LOCK, short_help="Recommend a lock backend and lock settings.")
+@command.command("lock", help=LOCK, short_help="Recommend a lock engine and lock settings.")
 @as_options(lock_questions.QUESTIONS)
 @click.option(
     "--measure",
@@ -92,7 +92,7 @@ def command() -> None: ...
     "--engine",
     type=URL,
     help=(
-        "With --measure, benchmark the lock backend at this URL, such as redis://host.  [default: a temporary SQLite "
+        "With --measure, benchmark the lock engine at this URL, such as redis://host.  [default: a temporary SQLite "
         "file]"
     ),
 )

@@ -140,7 +140,7 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
 def show_others(best: Deployment) -> None:
     """Print benchmark results that compare holdfast's lock with other libraries' locks.
 
-    ``best`` selects the backend, such as Redis, whose results are shown.
+    ``best`` selects the engine, such as Redis, whose results are shown.
     """
     table = shipped.table("locks", best.engine, BENCHMARK_TABLE_HEADING)
     figures: list[str] = []

@@ -50,7 +50,7 @@ Exit code: 1 if a check fails.
 @click.option(
     "--engine",
     type=URL,
-    help="Run the demo on the lock backend at this URL, such as redis://host.  [default: a temporary SQLite file]",
+    help="Run the demo on the lock engine at this URL, such as redis://host.  [default: a temporary SQLite file]",
 )
 def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
     if engine is None:

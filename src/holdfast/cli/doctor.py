@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast doctor``, which checks whether a backend such as Redis is configured safely for locks."""
+"""The subcommand ``holdfast doctor``, which checks whether an engine such as Redis is configured safely for locks."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
     """Check the servers of the key-value stores called ``names``, and return the results of
     all checks, passed or failed.
 
-    ``engine`` is the backend that keeps each store's list of servers. Nothing is modified.
+    ``engine`` is the service that keeps each store's list of servers. Nothing is modified.
     """
     if not names:
         return []

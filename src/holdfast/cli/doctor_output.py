@@ -73,7 +73,7 @@ def measured(report: DoctorReport) -> list[str]:
 
 
 def settings(facts: EngineFacts) -> list[tuple[str, str, str]]:
-    """List the configuration that was read from a backend's servers, ``facts``, as tuples of
+    """List the configuration that was read from an engine's servers, ``facts``, as tuples of
     ``(server, setting, value)``.
 
     If a setting could not be read, its value says why.

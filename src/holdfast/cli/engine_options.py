@@ -1,7 +1,7 @@
-"""Connects the subcommands of ``holdfast`` to their lock backend (engine).
+"""Connects the subcommands of ``holdfast`` to their lock engine.
 
 This module defines the shared options ``--engine``, ``--namespace`` and ``--ttl``. It also tells the
-user which backend is in use.
+user which engine is in use.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from .output import say
 from .parameters import DURATION, URL
 
 ENGINE_HELP = (
-    "The URL of the lock backend, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
+    "The URL of the lock engine, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
     "read the URL from a file or an environment variable.  [default: HOLDFAST_URL, or a local SQLite file]"
 )
 NAMESPACE_HELP = (
-    "Keep locks and jobs in this namespace, apart from other applications on the same backend.  [default: "
+    "Keep locks and jobs in this namespace, apart from other applications on the same engine.  [default: "
     "HOLDFAST_NAMESPACE, or none]"
 )
 TTL_HELP = (
@@ -58,7 +58,7 @@ def engine_options(
 
         url = target_or_default(engine)
         # Locks taken from the command line must work across processes, at least on this machine. So reject in-memory
-        # backends, whose locks work only within one process.
+        # engines, whose locks work only within one process.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
@@ -71,9 +71,9 @@ def engine_options(
 
 
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace``, which select a lock backend, to a read-only click command.
+    """Add the options ``--engine`` and ``--namespace``, which select a lock engine, to a read-only click command.
 
-    If the backend is a SQLite file that does not exist, the command does not create it. With ``--probe``, the command
+    If the engine is a SQLite file that does not exist, the command does not create it. With ``--probe``, the command
     takes a test lock, and so is not treated as read-only.
     """
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
@@ -104,7 +104,7 @@ def lacks_file(engine: Any) -> bool:
 
 
 def name_engine(url: str, scope: str) -> None:
-    """Tell the user on stderr which backend stores the locks. Print its ``url``, and its ``scope``, which says whether
+    """Tell the user on stderr which engine stores the locks. Print its ``url``, and its ``scope``, which says whether
     the locks work across machines.
     """
     if url == "sqlite://":

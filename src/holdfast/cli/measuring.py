@@ -1,4 +1,4 @@
-"""Helpers for the lock benchmarks of ``holdfast bench`` and ``holdfast choose``. They prepare the backend to be
+"""Helpers for the lock benchmarks of ``holdfast bench`` and ``holdfast choose``. They prepare the engine to be
 measured, and describe the machine that runs the benchmark.
 """
 
@@ -21,7 +21,7 @@ from .output import say
 
 @contextlib.contextmanager
 def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
-    """Prepare the lock backend (engine) for a benchmark, and yield its URL and its name. If ``url`` is None, use an
+    """Prepare the lock engine for a benchmark, and yield its URL and its name. If ``url`` is None, use an
     SQLite file in a temporary folder.
 
     The engine is pinged first, so that a wrong URL is reported before any benchmark process starts. Inside the ``with``

@@ -76,7 +76,7 @@ for _verb in store_data.VERBS:
     is_flag=True,
     help=(
         "Register a store that already exists on these nodes, and keep its data. Use this if the store's "
-        "list of nodes was lost, or to move that list to the backend given by --engine. Node names, weights, "
+        "list of nodes was lost, or to move that list to the engine given by --engine. Node names, weights, "
         "zones, --replicas, --write, --read and --partitions must be the same as before."
     ),
 )
@@ -90,7 +90,7 @@ def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int)
     StoreAdmin.create(client, name, unique_nodes(nodes), adopt=adopt, **options)
     say(
         f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; its list of nodes is "
-        "now kept in the lock backend that --engine names"
+        "now kept in the lock engine that --engine names"
     )
 
 

@@ -174,7 +174,7 @@ NODE_HELP = (
 STATIC_NODE_HELP = (
     (
         "A node (server) of the store; give this option once for every node. Use it if the store's nodes are "
-        "listed in your code, and not saved in a lock backend."
+        "listed in your code, and not saved in a lock engine."
     ),
     "Only with --node: the number of copies that the store keeps of each key.",
     "Only with --node: the number of nodes that must confirm a write.",

@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast storm``, which runs fault-injection tests against a lock backend, such
+"""The subcommand ``holdfast storm``, which runs fault-injection tests against a lock engine, such
 as Redis, and its clients.
 """
 
@@ -105,7 +105,7 @@ def _listed(known: dict[str, str]) -> str:
     default="60s",
     show_default=True,
     metavar="TIME",
-    help="Run the test for TIME on each engine (lock backend).",
+    help="Run the test for TIME on each lock engine.",
 )
 @list_option("--workload", "workloads", type=NameList(WORKLOADS), help="Run only these workloads, separated by commas.")
 @list_option(
@@ -133,9 +133,7 @@ def _listed(known: dict[str, str]) -> str:
     default="2s",
     show_default=True,
     metavar="TIME",
-    help=(
-        "The length (TTL) of the leases in the test. A length below the backend's minimum is raised to that minimum."
-    ),
+    help=("The length (TTL) of the leases in the test. A length below the engine's minimum is raised to that minimum."),
 )
 @click.option(
     "--out",
@@ -149,7 +147,7 @@ def _listed(known: dict[str, str]) -> str:
     help="Compare holdfast with these other lock libraries, by running the same fault-injection test on each.",
 )
 @click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation before testing a backend that runs on another machine."
+    "--yes", is_flag=True, help="Do not ask for confirmation before testing an engine that runs on another machine."
 )
 def command(
     engines: Sequence[str],
@@ -169,7 +167,7 @@ def command(
         if engines or workloads:
             raise Misuse(
                 "--rival cannot be combined with --engine or --workload: it tests another library's lock, "
-                "and uses a fixed backend and workload for that"
+                "and uses a fixed engine and workload for that"
             )
         check_new([folder / place for place in {RIVALS[name].engine for name in rivals}])
         with delayed_interrupts() as check:
@@ -215,11 +213,11 @@ def ask_first(url: str, yes: bool) -> None:
     """Ask the user to confirm a fault-injection test if the server at ``url`` is on another
     machine. With ``yes``, do not ask.
 
-    Raises `Misuse` if ``url`` is not a valid backend URL, or if there is no terminal to ask on.
+    Raises `Misuse` if ``url`` is not a valid engine URL, or if there is no terminal to ask on.
     """
     if "://" not in url:
         raise Misuse(
-            f"the value {url!r} of --engine is neither a URL nor one of the backends that can be started for the "
+            f"the value {url!r} of --engine is neither a URL nor one of the engines that can be started for the "
             f"test: {', '.join(SITES)}"
         )
     existing_target(url)
@@ -271,7 +269,7 @@ def delayed_interrupts() -> Generator[Callable[[], None]]:
 
 
 def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, AbstractContextManager[StormTarget]]]:
-    """Yield the name and the settings of each lock backend to test.
+    """Yield the name and the settings of each lock engine to test.
 
     Each item of ``engines`` is the URL of a running server, or a name such as ``redis``. For a name, a new server is
     started. If ``engines`` is empty, SQLite is tested, and also Redis if it is installed.
@@ -294,7 +292,7 @@ def planned(
 ) -> StormPlan:
     """Return the settings of a fault-injection test that runs ``members`` processes for ``seconds`` seconds.
 
-    If ``workloads`` or ``faults`` is None, the defaults are used, without those that the backend ``target`` does not
+    If ``workloads`` or ``faults`` is None, the defaults are used, without those that the engine ``target`` does not
     support. If the user explicitly asked for an unsupported one, raise `Unsupported`.
     """
     capabilities = engine_for(target.url).capabilities
@@ -334,8 +332,5 @@ def show(outcome: StormOutcome) -> None:
         for verdict in bare:
             if verdict.counts:
                 found = ", ".join(f"{count} {kind}" for kind, count in verdict.counts.items())
-                click.echo(
-                    "              for comparison, a plain file that does not check fencing tokens got the "
-                    f"same writes, and showed these violations: {found}"
-                )
+                click.echo(f"              for comparison, the same writes to a file without fencing: {found}")
     click.echo(f"  written to {outcome.folder}")

@@ -103,7 +103,7 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
     """Build the full-screen display of ``holdfast watch``: the current time, tables with the status of the locks, and
     the most recent ``events``.
 
-    ``follower`` is the object that polls the backend and holds the latest status.
+    ``follower`` is the object that polls the engine and holds the latest status.
     """
     from rich.console import Group
     from rich.layout import Layout
@@ -139,5 +139,5 @@ def heading(follower: StatusFollower) -> Any:
         return Text(f"{at}; q ends", style="dim", no_wrap=True, overflow="ellipsis")
     seen = f"as of {clock(follower.view.at)}; " if follower.view else ""
     lasts = span(follower.now() - follower.out_since)
-    text = f"{seen}the backend has been unreachable for {lasts}, still trying: {printable(follower.trouble)}"
+    text = f"{seen}the engine has been unreachable for {lasts}, still trying: {printable(follower.trouble)}"
     return Text(text, style="bold red", no_wrap=True, overflow="ellipsis")

@@ -1,7 +1,7 @@
 """The web console: a browser page that shows the live status of locks, elections and key-value stores. Install its
 dependencies with ``pip install holdfast[console]``.
 
-- `collector` reads the status from the backend, and `updates` sends it to the connected browsers.
+- `collector` reads the status from the engine, and `updates` sends it to the connected browsers.
 - `stores` reads the status of key-value stores, and can move all data off one of their servers.
 - `guard` checks HTTP requests, `app` answers them, and `serve` runs the server.
 - The folder ``page`` has the files for the browser.

@@ -55,7 +55,7 @@ MEDIA_TYPES = {
 class ConsoleSettings:
     """The settings of the web console.
 
-    - ``engine``: the backend's name, as the page shows it.
+    - ``engine``: the engine's name, as the page shows it.
     - ``token``: the access token. A browser must send it to change anything, such as to evict a lock's holder.
     - ``closed``: if true, even viewing the status requires the access token.
     - ``names``: the host names that are allowed in the console's URL, besides localhost and IP addresses.

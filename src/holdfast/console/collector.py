@@ -1,7 +1,7 @@
-"""Polls the lock backend for the status that the web console displays, in small requests that add little load.
+"""Polls the lock engine for the status that the web console displays, in small requests that add little load.
 
 Locks that are visible in a browser are read every second. So are partitions that are changing owner. Everything else is
-read round-robin, within a budget: the console's requests may use only the fraction `SHARE` of the backend's time. The
+read round-robin, within a budget: the console's requests may use only the fraction `SHARE` of the engine's time. The
 first full read may exceed that budget, so that the page fills quickly.
 
 The cost of a request is estimated from the fastest recent reply. Slower replies may only mean
@@ -120,9 +120,9 @@ class StatusCollector:
             self._fleet_at = 0.0
 
     async def wait(self) -> None:
-        """Wait until it is time for the web console to poll the backend again.
+        """Wait until it is time for the web console to poll the engine again.
 
-        The wait ends early if the backend reports a change, or if the set of locks that are
+        The wait ends early if the engine reports a change, or if the set of locks that are
         visible in a browser changes.
         """
         due = [self._fleet_at]
@@ -241,7 +241,7 @@ class StatusCollector:
     # The following methods poll the server for its locks and their holders.
 
     async def _list(self) -> None:
-        """Refresh the web console's list of the locks, elections and groups that exist on the backend.
+        """Refresh the web console's list of the locks, elections and groups that exist on the engine.
 
         Only their names are read here; the status of each one is read later. The browsers that show the console are
         told at once about new and deleted locks.

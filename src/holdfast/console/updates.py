@@ -1,6 +1,6 @@
 """Sends status updates to the browser tabs that show holdfast's web console.
 
-One thread polls the lock backend on behalf of all tabs. It stops polling while no tab is connected.
+One thread polls the lock engine on behalf of all tabs. It stops polling while no tab is connected.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class UpdateHub:
         self._leave()
 
     def close(self) -> None:
-        """Stop polling the lock backend, and disconnect all browsers that show the web console."""
+        """Stop polling the lock engine, and disconnect all browsers that show the web console."""
         self._closed = True
         self.active.set()
         self.refresh()

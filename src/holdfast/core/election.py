@@ -101,7 +101,7 @@ def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUns
     """Validate the settings of the leader election ``name``, and return them as an `ElectionRules` object.
 
     ``on_unsure`` says whether a leader stops leading as soon as a renewal of its lease fails. Raises `Misuse` for an
-    invalid setting, and `Unsupported` if the backend ``engine`` does not support elections.
+    invalid setting, and `Unsupported` if the lock engine does not support elections.
     """
     cells.check_cell(engine, name)
     if on_unsure not in get_args(OnUnsure):

@@ -30,7 +30,7 @@ class OutcomeTracker(Protocol):
 
 
 class EngineClient:
-    """The part of a client that talks to its engine (the backend that stores the locks): it sends requests and receives
+    """The part of a client that talks to its engine (the service that stores the locks): it sends requests and receives
     notifications about locks.
     """
 

@@ -39,7 +39,7 @@ class StoredRequest(NamedTuple):
 def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
     """Return the identifier of the queue that holds "please resign" requests for an election's leader.
 
-    ``elected`` identifies the election. Raises `Unsupported` if the backend ``engine`` does not support such requests.
+    ``elected`` identifies the election. Raises `Unsupported` if the lock engine does not support such requests.
     """
     if not engine.groups:
         raise Unsupported(

@@ -27,7 +27,7 @@ class RateLimitRules:
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
     """Validate the settings of a rate limit, and return them."""
-    # The rate limit counts each call as a semaphore permit that stays taken for one period. Refuse backends that cannot
+    # The rate limit counts each call as a semaphore permit that stays taken for one period. Refuse engines that cannot
     # guarantee this, such as those that free a client's permits when it disconnects.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(

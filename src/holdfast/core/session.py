@@ -44,7 +44,7 @@ class Session(EngineClient):
         self.owner = owner
         self.hooks = hooks
         self.held_leases = HeldLeases(runtime)
-        # Whether to subscribe to the server's notifications before acquiring the first lock. Backends that tie locks to
+        # Whether to subscribe to the server's notifications before acquiring the first lock. Engines that tie locks to
         # a connection or session report a lost lock only that way.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
         self._numbers = itertools.count(1)
@@ -104,7 +104,7 @@ class Session(EngineClient):
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
         """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait.
 
-        Raises `Unavailable` if the engine (the backend that stores the locks) does not answer.
+        Raises `Unavailable` if the engine (the service that stores the locks) does not answer.
         """
         runtime, renewer = self.runtime, self.renewer
         if renewer.closing or renewer.behind or (self._listens_first and not self.listening):
@@ -153,7 +153,7 @@ class Session(EngineClient):
     async def _prepare(self, give_up_at: float) -> None:
         """Wait until this client may acquire another lock.
 
-        A client that is behind with renewing its leases must catch up before it takes on more. Some backends also
+        A client that is behind with renewing its leases must catch up before it takes on more. Some engines also
         require a subscription to the server's notifications.
         """
         # Raises `Misuse` if the client is closed, and `Unavailable` if it cannot catch up on

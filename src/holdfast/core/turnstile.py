@@ -1,6 +1,6 @@
 """The rule that decides which requests in a lock's queue get the lock, as pure functions.
 
-Each backend implements the same rule in its own language. A lock has a number of permits, its *capacity*. Each request
+Each engine implements the same rule in its own language. A lock has a number of permits, its *capacity*. Each request
 asks for some of them, its *weight*. The rule is:
 
     A request is granted when its weight, plus that of all live requests ahead of it, fits the capacity.

@@ -1,7 +1,7 @@
-"""`holdfast doctor`: checks whether a backend, such as Redis or etcd, and this machine are fit for locks.
+"""`holdfast doctor`: checks whether an engine, such as Redis or etcd, and this machine are fit for locks.
 
-It changes nothing. Each backend has a ``health.py`` that reads the settings of its servers. This package has one module
-per backend, which evaluates those settings without any I/O.
+It changes nothing. Each engine has a ``health.py`` that reads the settings of its servers. This package has one module
+per engine, which evaluates those settings without any I/O.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ RULES: dict[str, ModuleType] = {
     "postgres": postgres,
     "sqlite": sqlite,
 }
-"""Maps the name of a backend to the module that checks its settings. Backends that are not listed, such as MySQL, are
+"""Maps the name of an engine to the module that checks its settings. Engines that are not listed, such as MySQL, are
 checked by the module `document`.
 
-Each module has a function ``judge``. It also has ``server_pause_s`` and ``failover_s`` if the backend reports these.
+Each module has a function ``judge``. It also has ``server_pause_s`` and ``failover_s`` if the engine reports these.
 """
 
 
@@ -58,13 +58,13 @@ def examine(
     measure_s: float = MEASURE_S,
     watch_s: float = WATCH_S,
 ) -> DoctorReport:
-    """Check whether the servers of the backend ``engine``, and this machine, are fit for locks. Return a report.
+    """Check whether the servers of a lock engine, and this machine, are fit for locks. Return a report.
 
     ``ttl_s`` is the length of the leases that you use; the default is the one in the URL, or 15 s. ``timeout_s`` limits
     the wait for each reply. ``measure_s`` is how many seconds to spend measuring round trips. ``watch_s`` is how many
     seconds to spend measuring how long this process gets stalled.
 
-    Raises `Unavailable`, `Misuse` or `Unsupported` if the backend cannot be reached or used.
+    Raises `Unavailable`, `Misuse` or `Unsupported` if the engine cannot be reached or used.
     """
     facts = read_facts(engine, timeout_s=timeout_s, measure_s=measure_s)
     machine = machines.examine(watch_s)
@@ -79,7 +79,7 @@ def examine(
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether a backend, such as Redis or etcd, is configured safely for locks. Return the
+    """Check whether an engine, such as Redis or etcd, is configured safely for locks. Return the
     results as a list of findings.
     """
     if facts.engine == "memory":

@@ -101,7 +101,7 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
         return default
 
 
-# The following checks of server health apply to several kinds of backend.
+# The following checks of server health apply to several kinds of engine.
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:

@@ -36,7 +36,7 @@ class TtlSuggestion(NamedTuple):
     """A suggested lease length, and the measured delays that it is based on: process pauses and network round trips.
 
     ``least_s`` is the shortest lease that can be renewed in time despite those delays. ``ttl_s`` is the suggestion:
-    ``least_s`` rounded up, within the backend's limits.
+    ``least_s`` rounded up, within the engine's limits.
     """
 
     ttl_s: float
@@ -88,11 +88,11 @@ def suggest(
 
 
 def judge(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_s: float | None) -> list[Finding]:
-    """Check that a lease of ``ttl_s`` seconds is long enough to be renewed in time, and that the backend
+    """Check that a lease of ``ttl_s`` seconds is long enough to be renewed in time, and that the engine
     allows it. Return the findings.
 
     ``suggestion`` is the recommended lease length for this machine and network. ``least_ttl_s`` and
-    ``most_ttl_s`` are the backend's limits.
+    ``most_ttl_s`` are the engine's limits.
     """
     check, found = "ttl", list[Finding]()
     if ttl_s < least_ttl_s or (most_ttl_s is not None and ttl_s > most_ttl_s):

@@ -1,6 +1,6 @@
-"""The backends that store locks and the values they protect, such as Redis, etcd and SQLite.
+"""The engines that store locks and the values they protect, such as Redis, etcd and SQLite.
 
-A backend's client library is imported only when that backend is used.
+An engine's client library is imported only when that engine is used.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def read_url(text: str) -> SecretUrl:
 
 
 def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
-    """Return the engine (the backend that stores locks) for ``target``, which is a URL or a client object.
+    """Return the engine (the service that stores locks) for ``target``, which is a URL or a client object.
 
     ``scope`` says how widely the locks must be shared: within one "process", one "machine", or a "fleet" of machines.
     Raises `Unsupported` if the engine cannot share them that widely.
@@ -126,7 +126,7 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
 
 @hide_variables
 def engine_for(target: Any, namespace: str = "") -> Engine:
-    """Return the engine (the backend that stores locks) for ``target``, which is a URL or a client
+    """Return the engine (the service that stores locks) for ``target``, which is a URL or a client
     object such as a redis.Redis.
 
     Raises `Misuse` if the URL is not valid, and `Unsupported` if the engine's client library is not installed.
@@ -180,7 +180,7 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
 
 
 def _load(engine: str, module: str = "") -> Any:
-    """Import the module for the backend named ``engine``, such as "redis". Raise `Unsupported` if its
+    """Import the module for the engine named ``engine``, such as "redis". Raise `Unsupported` if its
     client library is not installed.
     """
     try:

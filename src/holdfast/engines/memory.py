@@ -1,4 +1,4 @@
-"""The in-memory backend, which keeps locks and stored values within a single process.
+"""The in-memory engine, which keeps locks and stored values within a single process.
 
 It is for tests, for the simulator, and for programs that do not coordinate with other processes.
 """
@@ -88,7 +88,7 @@ def _same(reply: T) -> T:
 
 
 class MemoryLink:
-    """One client's connection to the in-memory backend. This is the blocking version, for threaded code."""
+    """One client's connection to the in-memory engine. This is the blocking version, for threaded code."""
 
     lifeline = None
 
@@ -182,10 +182,10 @@ _shared: dict[tuple[str, str], MemoryEngine] = {}
 
 
 def shared(name: str, namespace: str) -> MemoryEngine:
-    """Return the in-memory backend for the URL ``memory://name``. Calls with the same name and namespace share one
-    backend, and so see the same locks.
+    """Return the in-memory engine for the URL ``memory://name``. Calls with the same name and namespace share one
+    engine, and so see the same locks.
 
-    If ``name`` is empty, each call returns a new backend.
+    If ``name`` is empty, each call returns a new engine.
     """
     if not name:
         return MemoryEngine(tombstones=False)

@@ -1,6 +1,6 @@
-"""The data of the in-memory backend, and the operations on its locks and stored values.
+"""The data of the in-memory engine, and the operations on its locks and stored values.
 
-This is the reference implementation: all other backends are tested against it.
+This is the reference implementation: all other engines are tested against it.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class _Cell:
 
 
 class MemoryState:
-    """All the data of the in-memory backend, such as who holds or waits for each lock, and the
+    """All the data of the in-memory engine, such as who holds or waits for each lock, and the
     values that clients have stored.
     """
 

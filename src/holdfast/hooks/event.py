@@ -71,7 +71,7 @@ class Event(NamedTuple):
     ``turnstile.address`` combines the two, as in ``lock:invoice``.
     """
     claim: Claim
-    """The client's request for the lock. ``claim.id`` is the id under which the backend stores the request.
+    """The client's request for the lock. ``claim.id`` is the id under which the engine stores the request.
 
     ``claim.weight`` is the number of permits requested. For a read-write lock, it is 1 for a reader
     and much larger for a writer.

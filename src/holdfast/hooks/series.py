@@ -43,7 +43,7 @@ class SeriesKeys:
         self._labels: set[str] = set()
 
     def __call__(self, event: Event) -> Key:
-        """Return the metric labels for a lock event: the backend's name, the kind of lock, and a custom label if
+        """Return the metric labels for a lock event: the engine's name, the kind of lock, and a custom label if
         the user has configured one.
         """
         turnstile = event.turnstile

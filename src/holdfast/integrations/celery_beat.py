@@ -42,7 +42,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     - ``holdfast_url``: the server for the election. The default is the environment variable HOLDFAST_URL.
     - ``holdfast_beat``: the name of the election. The default is ``celery-beat:`` plus the application's name.
-    - ``holdfast_beat_ttl_s``: the seconds until a dead leader is replaced. The default is 15. On a backend with
+    - ``holdfast_beat_ttl_s``: the seconds until a dead leader is replaced. The default is 15. On an engine with
       sessions, such as ZooKeeper, it is derived from the session timeout instead.
     """
 

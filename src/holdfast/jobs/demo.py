@@ -92,7 +92,7 @@ class DemoReport:
 def run(engine: str | None, tell: Callable[[float, int, str], None], spoil: bool = False) -> DemoReport:
     """Run ``holdfast demo``: a batch job that finishes correctly although one worker is killed and another is paused.
 
-    ``engine`` is the backend's URL, or None for a temporary SQLite file. Progress is reported by calling
+    ``engine`` is the engine's URL, or None for a temporary SQLite file. Progress is reported by calling
     ``tell(seconds, files_done, message)``. ``spoil`` corrupts one result on purpose, to show that the
     final verification notices.
 

@@ -19,7 +19,7 @@ from ..errors import Misuse
 T = TypeVar("T")
 
 LINE_BYTES = 1 << 18
-"""The maximum length of a batch job's input line, in bytes. Every backend can store this much, and it is twice what
+"""The maximum length of a batch job's input line, in bytes. Every engine can store this much, and it is twice what
 Linux allows in one command-line argument.
 """
 

@@ -49,7 +49,7 @@ class OwnedPartition:
         # True once this process is handing the partition to another worker, or its lease on it has ended. No more work
         # items may be started from it then.
         self.closing = False
-        # When to fetch more work from the backend, as a monotonic time. Infinity means that nothing is left to fetch.
+        # When to fetch more work from the engine, as a monotonic time. Infinity means that nothing is left to fetch.
         self.load_at = 0.0
         # A batch job's input is stored in chunks called blocks. This is how many there were for this slice of
         # the job at the last check.

@@ -33,7 +33,7 @@ also counts as unknown if its process died before recording an outcome.
 The remaining events describe the test itself:
 
 * ``start``: the test's settings. ``capacity`` is the number of permits, 1 by default. It can be one number for all
-locks, or a mapping from lock names to numbers. ``stepwise`` is set if the backend passes on the right to write in two
+locks, or a mapping from lock names to numbers. ``stepwise`` is set if the engine passes on the right to write in two
 steps: it first blocks the old lock holder, and then admits the new one. See `checkers.stepwise`.
 * ``killed``, ``paused``, ``resumed``: the test did this to the process ``who``. For a kill, ``at`` is just before the
 signal was sent, and ``until`` is when the process was seen to be dead.

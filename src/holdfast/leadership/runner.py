@@ -79,7 +79,7 @@ class LeaderRunner:
         Normally this method runs until a signal arrives. It returns 0 after SIGTERM, and 128 + n after another signal
         n. With ``RestartPolicy(once=True)``, it returns the command's exit code as soon as the command ends.
 
-        Raises `CannotStart` if the command cannot be started, and `Unavailable` if the backend
+        Raises `CannotStart` if the command cannot be started, and `Unavailable` if the engine
         cannot be reached at the start.
         """
         self._client.ping()

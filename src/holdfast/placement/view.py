@@ -98,7 +98,7 @@ class PlacementView(Lookup):
             without = " that are not excluded" if excluded else ""
             raise Misuse(
                 f"n must be from 1 to {left}, not {shown(n)}: n is the number of nodes to return for the key, "
-                f"and there are {left} nodes{without}"
+                f"and the number of nodes{without} is {left}"
             )
         return list(islice(self._preference(table, table.hash(key), excluded), n))
 

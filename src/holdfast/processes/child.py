@@ -42,7 +42,7 @@ class ChildProcess:
         inherits: Sequence[int] = (),
         orphan_signal: int = signal.SIGTERM,
     ) -> None:
-        # With the SQLite backend, an open file descriptor proves to other clients that this client is alive. Let the
+        # With the SQLite engine, an open file descriptor proves to other clients that this client is alive. Let the
         # subprocess inherit it, so that the client's locks stay held while the subprocess runs.
         lifeline = client.session.runtime.link.lifeline
         copies = () if lifeline is None else (os.dup(lifeline),)

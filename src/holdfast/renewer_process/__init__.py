@@ -33,7 +33,7 @@ def helper_for(
     ``renewer`` is "process" to use a helper, or "here" to renew leases only in the client's own process. If the
     client's process hangs, the helper keeps renewing for ``hang_s`` seconds.
 
-    Raises `Misuse` for invalid arguments, and `Unsupported` if the lock backend ``engine`` does not let
+    Raises `Misuse` for invalid arguments, and `Unsupported` if the lock engine does not let
     another process renew leases.
     """
     if renewer not in get_args(RenewerKind):

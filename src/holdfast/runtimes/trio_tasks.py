@@ -1,9 +1,9 @@
 """Runs holdfast's code for locks and elections on trio, by implementing the `Runtime` interface.
 
-The asynchronous connections to the backends need asyncio. So this module uses the blocking connections, and sends each
+The asynchronous connections to the engines need asyncio. So this module uses the blocking connections, and sends each
 request from a worker thread. Waiting for a lock needs no thread.
 
-A task can be cancelled while it waits or sleeps. During a request to the backend, cancellation is delayed
+A task can be cancelled while it waits or sleeps. During a request to the engine, cancellation is delayed
 until the request has finished.
 """
 
@@ -29,7 +29,7 @@ from .threads import refuse_subinterpreter
 T = TypeVar("T")
 
 THREADS = 32
-"""The maximum number of concurrent requests to the backend. Each request blocks one worker thread. These threads do not
+"""The maximum number of concurrent requests to the engine. Each request blocks one worker thread. These threads do not
 count towards trio's default thread limit.
 """
 

@@ -1,6 +1,6 @@
-"""Polls a backend for the status of its locks, elections and groups, and reports what changes.
+"""Polls an engine for the status of its locks, elections and groups, and reports what changes.
 
-A change that is undone between two polls goes unnoticed. Polling continues while the backend is down.
+A change that is undone between two polls goes unnoticed. Polling continues while the engine is down.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ MOST_LOCKS = 100
 """The maximum number of locks whose status is fetched in each poll. That is enough to fill a terminal screen."""
 
 LEAST_S = 0.1
-"""The shortest time, in seconds, between two polls of the backend, however many change notifications arrive."""
+"""The shortest time, in seconds, between two polls of the engine, however many change notifications arrive."""
 
 BUSY_SHARE = 0.2
-"""The largest fraction of the time that may be spent polling the backend for its status. Slow polls are spaced further
-apart, so that watching many locks does not overload the backend.
+"""The largest fraction of the time that may be spent polling the engine for its status. Slow polls are spaced further
+apart, so that watching many locks does not overload the engine.
 """
 
 
 GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
-"""A function that fetches a status report on a backend's locks, elections and groups.
+"""A function that fetches a status report on an engine's locks, elections and groups.
 
 Its first argument keeps estimates of lease TTLs between calls. The second is the timeout for each request, in seconds.
 """
@@ -67,7 +67,7 @@ class StatusEvent(NamedTuple):
 
 
 class StatusFollower:
-    """Polls a backend for the status of its locks, elections and groups, and reports what changes.
+    """Polls an engine for the status of its locks, elections and groups, and reports what changes.
 
     Call `look` to poll once and get the changes. The attribute ``view`` holds the latest full status.
 
@@ -81,7 +81,7 @@ class StatusFollower:
         self.mailbox = session.runtime.mailbox()
         self.view: Overview | None = None
         self.trouble = ""
-        self.out_since: float | None = None  # when the backend stopped answering, in seconds since 1970
+        self.out_since: float | None = None  # when the engine stopped answering, in seconds since 1970
         self._session = session
         self._see = see or partial(gather, session, prefix, most=MOST_LOCKS)
         self._every_s = every_s
@@ -91,10 +91,10 @@ class StatusFollower:
         self._took_s = 0.0
 
     async def look(self) -> list[StatusEvent]:
-        """Read the status of the backend's locks, elections and groups. Return a `StatusEvent` for each
+        """Read the status of the engine's locks, elections and groups. Return a `StatusEvent` for each
         change since the last call.
 
-        If the backend is down, that is reported as a `StatusEvent` too, and no exception is raised. Of holdfast's
+        If the engine is down, that is reported as a `StatusEvent` too, and no exception is raised. Of holdfast's
         errors, only `Misuse` and `Unsupported` reach the caller.
         """
         runtime = self._session.runtime
@@ -112,7 +112,7 @@ class StatusFollower:
         return [*self._back(), *changes(before, view)]
 
     async def wait(self) -> None:
-        """Wait until it is time to poll the backend again: either it has announced a change, or
+        """Wait until it is time to poll the engine again: either it has announced a change, or
         the polling interval is over.
         """
         runtime = self._session.runtime
@@ -148,7 +148,7 @@ class StatusFollower:
         if self.out_since is not None:
             return []
         self.out_since = now
-        return [StatusEvent(now, "", "out", f"the backend cannot be reached, still trying: {trouble}")]
+        return [StatusEvent(now, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
 
     def _back(self) -> list[StatusEvent]:
         if self.out_since is None:

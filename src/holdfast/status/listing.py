@@ -35,7 +35,7 @@ class FoundTurnstiles:
     """
 
     fleet: Sequence[Turnstile]
-    """Everything in use on the backend that coordinates a fleet of processes: leader elections, groups, and work that
+    """Everything in use on the engine that coordinates a fleet of processes: leader elections, groups, and work that
     is split into partitions. The list is sorted by ``kind:name``.
     """
     locks: Sequence[Listed]

@@ -1,4 +1,4 @@
-"""Builds a status report for a whole backend: leaders, group members, owners of partitions,
+"""Builds a status report for a whole engine: leaders, group members, owners of partitions,
 and who waits for which lock.
 
 The report is read in several requests, so it is not a consistent snapshot. It is meant for people, and programs should
@@ -28,7 +28,7 @@ from .partitions import PartitionsStatus
 T = TypeVar("T")
 
 RECORDED = ("election", "partitions")
-"""The kinds of objects that store a record on the backend, in addition to their locks.
+"""The kinds of objects that store a record on the engine, in addition to their locks.
 
 An election records who its leader is. A set of partitions records which process should own each partition. The record
 is stored under the object's full name, such as ``election:nightly``.
@@ -97,7 +97,7 @@ class Overview:
     """Recorded changes, the latest first."""
 
     announcing: tuple[Turnstile, ...] = ()
-    """The groups and similar objects in this report that announce their changes. The backend notifies subscribers
+    """The groups and similar objects in this report that announce their changes. The engine notifies subscribers
     whenever a member joins or leaves one of them.
     """
 

@@ -1,7 +1,7 @@
 """Reports the status of work that is split into partitions: which process owns each partition, and which one should.
 
 The actual owner is the process that holds the partition's lock. The intended owner comes from an assignment
-that is stored on the backend.
+that is stored on the engine.
 """
 
 from __future__ import annotations

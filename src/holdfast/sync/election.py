@@ -47,7 +47,7 @@ class Election:
         The leadership lasts until you call `Leadership.resign`, until it is lost, or until the client is closed.
         Discarding the returned object does not end it.
 
-        Raises `AcquireTimeout` if the timeout expires, and `Unavailable` if the backend cannot be reached.
+        Raises `AcquireTimeout` if the timeout expires, and `Unavailable` if the engine cannot be reached.
         Raises `LeaseLost` if the leadership ended before this call could return. After any of these errors, the
         caller is no longer a candidate.
         """
@@ -62,7 +62,7 @@ class Election:
     def leader(self, timeout_s: float | None = None) -> Leader | None:
         """Return the current leader of this election, or None if there is none.
 
-        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         return drive(elections.leader(self._client.session, self._rules, timeout_s))
@@ -75,7 +75,7 @@ class Election:
         `Leadership.update` shows up within 5 seconds.
 
         The iterator ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It keeps
-        waiting during an outage of the backend. If the timeout expires during an outage, it raises `Unavailable`
+        waiting during an outage of the engine. If the timeout expires during an outage, it raises `Unavailable`
         instead of ending normally.
         """
         session = self._client.session
@@ -101,7 +101,7 @@ class Election:
     def candidates(self, timeout_s: float | None = None) -> list[Candidate]:
         """Return the candidates that are waiting in this election, in the order in which they would become the leader.
 
-        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         return drive(elections.candidates(self._client.session, self._rules, timeout_s))
@@ -109,7 +109,7 @@ class Election:
     def history(self, timeout_s: float | None = None) -> list[FailoverChange]:
         """Return the most recent changes of this election's leader, oldest first, each with its reason and time.
 
-        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         return drive(elections.history(self._client.session, self._rules, timeout_s))
@@ -149,7 +149,7 @@ class Leadership(LeadershipBase, Lease):
 
     @property
     def can_hand_over(self) -> bool:
-        """Whether the backend lets other processes ask this leader to resign.
+        """Whether the engine lets other processes ask this leader to resign.
 
         If False, you cannot register a callback for such requests: `on_hand_over` raises `Unsupported`.
         """

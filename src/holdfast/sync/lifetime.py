@@ -57,7 +57,7 @@ class ClientBase(pickling.OneInProcess):
 
     @property
     def capabilities(self) -> Capabilities:
-        """What this client's lock backend, such as Redis or SQLite, supports and guarantees."""
+        """What this client's lock engine, such as Redis or SQLite, supports and guarantees."""
         return self._engine.capabilities
 
     @property
@@ -118,7 +118,7 @@ def reduce_client(engine: Capabilities, again: Callable[[], Any] | None, is_clos
     """Return the ``__reduce__`` value for pickling a lock client. ``again`` is a factory function, which creates an
     equivalent client in the process that unpickles it.
 
-    ``engine`` describes the lock backend. Raise `Unsupported` if that exists only in this
+    ``engine`` describes the lock engine. Raise `Unsupported` if that exists only in this
     process, as ``memory://`` does.
     """
     if engine.scope == "process":

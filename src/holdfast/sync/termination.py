@@ -62,7 +62,7 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 
     Only the main thread can install a handler, so clients also call this early, before they have a session.
 
-    Do nothing if the lock backend ``engine`` detects dead processes by itself.
+    Do nothing if the lock engine detects dead processes by itself.
     """
     if engine.scope != "fleet":
         return

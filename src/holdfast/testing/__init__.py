@@ -49,9 +49,9 @@ else:
 
     def pytest_configure(config: pytest.Config) -> None:
         """Register the marks of the tests in `holdfast.testing.contract`."""
-        config.addinivalue_line("markers", "queue: (holdfast) the test needs a backend with fair or shared locks")
+        config.addinivalue_line("markers", "queue: (holdfast) the test needs an engine with fair or shared locks")
         config.addinivalue_line(
-            "markers", "own_ttl: (holdfast) the test needs a backend on which each lease has its own TTL"
+            "markers", "own_ttl: (holdfast) the test needs an engine on which each lease has its own TTL"
         )
 
     @pytest.fixture

@@ -1,6 +1,6 @@
-"""An in-memory lock backend for tests, with fault injection.
+"""An in-memory lock engine for tests, with fault injection.
 
-A test can make chosen calls to the backend fail, or take a lock away from its holder.
+A test can make chosen calls to the engine fail, or take a lock away from its holder.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Fault(AbstractContextManager["Fault"]):
 
 
 class ScriptedEngine(MemoryEngine):
-    """An in-memory lock backend for tests. A test can make chosen calls to it fail.
+    """An in-memory lock engine for tests. A test can make chosen calls to it fail.
 
     All clients of one test share the same instance.
     """
@@ -53,7 +53,7 @@ class ScriptedEngine(MemoryEngine):
         return AsyncScriptedLink(self)
 
     def unavailable(self, times: int | None = None, op: Op | None = None, done: bool = False) -> Fault:
-        """Make calls to this test backend fail, and return a `Fault` object for the simulated failure.
+        """Make calls to this test engine fail, and return a `Fault` object for the simulated failure.
 
         ``times`` is the number of calls that fail. By default there is no limit. ``op`` restricts the failure to one
         operation, such as "renew". By default all operations fail.

@@ -32,7 +32,7 @@ def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
     """Return the description of the lock that represents the group of processes called ``name``. Any number of
     processes can hold that lock, and its holders are the group's members.
 
-    Raises `Unsupported` if the backend, described by ``engine``, does not support groups.
+    Raises `Unsupported` if the lock engine that ``engine`` describes does not support groups.
     """
     if not engine.groups:
         raise Unsupported(
@@ -99,8 +99,8 @@ class HealthCheck:
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # Lease renewals serve as heartbeats, but not every backend has them. For example, ZooKeeper keeps
-        # all of a client's leases alive through one session. On such backends, `ttl_s` is the session
+        # Lease renewals serve as heartbeats, but not every engine has them. For example, ZooKeeper keeps
+        # all of a client's leases alive through one session. On such engines, `ttl_s` is the session
         # timeout; elsewhere it is None.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)

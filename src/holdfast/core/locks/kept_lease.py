@@ -271,7 +271,7 @@ class KeptLease:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
             # No thread or task needs the lock now, but we keep its lease for reuse until another client asks for the
-            # lock. Some backends report waiting clients only when a lease is renewed, so renew it now.
+            # lock. Some engines report waiting clients only when a lease is renewed, so renew it now.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)

@@ -323,7 +323,7 @@ def parse_detached(session: Session, text: str) -> ClaimState:
     """Parse ``text``, a lease that another process serialized with `Lease.detach`, and return the state for tracking
     that lease in this process.
 
-    Raises `Misuse` if the text is malformed, or if the lease belongs to a different engine (lock backend).
+    Raises `Misuse` if the text is malformed, or if the lease belongs to a different lock engine.
     """
     try:
         if not text.startswith("hf1."):

@@ -205,7 +205,7 @@ def refuse_acquire_options(options: Mapping[str, Any]) -> None:
 def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
     """Return the lease length to use, in seconds: ``ttl_s``, or the default if ``ttl_s`` is None.
 
-    Raises `Misuse` if the backend ``engine`` does not support that length.
+    Raises `Misuse` if the lock engine does not support that length.
     """
     if ttl_s is None:
         return engine.ttl_s or DEFAULT_TTL_S

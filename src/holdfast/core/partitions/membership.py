@@ -90,11 +90,11 @@ def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) 
     """Validate the settings of a group of worker processes, and return the `Turnstile` that identifies the group.
 
     The workers split the job ``name`` into ``count`` parts. Raises `Misuse` for invalid arguments, and `Unsupported` if
-    the backend ``engine`` lacks this feature.
+    the lock engine lacks this feature.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
-            f"the {engine.engine} engine does not support partitions(), which needs a backend that supports "
+            f"the {engine.engine} engine does not support partitions(), which needs an engine that supports "
             "both group() and cell(); use another engine"
         )
     if not isinstance(count, int) or not 1 <= count <= MAX_PARTITIONS:  # pyright: ignore[reportUnnecessaryIsInstance]

@@ -193,7 +193,7 @@ class ClaimRegistry(ABC):
         self.end(claim_state, "lost", why)
         self.warn("lost %s: %s", f"{claim_state.turnstile.address} (token {claim_state.token})", why)
         if self._by_session and claim_state.first_sent is not None:
-            # Some backends keep a lock for as long as its client is connected. The server may therefore still list us
+            # Some engines keep a lock for as long as its client is connected. The server may therefore still list us
             # as the holder, so release the lock explicitly.
             self.release_later(claim_state, self.runtime.now())
         self.run_lost_callbacks(claim_state)

@@ -1,6 +1,6 @@
 """Groups lease renewals into batches by lock.
 
-Some backends read a lock's queue of holders and waiters whenever they renew a lease. Grouping lets one read serve
+Some engines read a lock's queue of holders and waiters whenever they renew a lease. Grouping lets one read serve
 many leases of the same lock.
 """
 

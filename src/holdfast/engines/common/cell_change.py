@@ -1,6 +1,6 @@
 """Decides whether to accept each request to write a "cell", a stored value that only a lock's holder may write.
 
-This module does no I/O. The in-memory backend and the document-store backend share it.
+This module does no I/O. The in-memory engine and the document-store engine share it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class CellHead(NamedTuple):
 
 
 class CellPut(NamedTuple):
-    """The backend's decision on a client's request to write a value: what to reply, and what to store."""
+    """The engine's decision on a client's request to write a value: what to reply, and what to store."""
 
     reply: CellReply
     # The data to save for an accepted write: the value, its new version and the writer's fencing token. If the write

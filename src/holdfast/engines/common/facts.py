@@ -81,7 +81,7 @@ class EngineFacts:
     unread: Mapping[str, str] = field(default_factory=dict[str, str])
     """The deployment-wide settings that could not be read. Maps the name of each setting to the reason."""
     ttl_s: float | None = None
-    """The lease duration in seconds, on backends where all leases of a client must have the
+    """The lease duration in seconds, on engines where all leases of a client must have the
     same duration. Otherwise None.
     """
     least_ttl_s: float = 0.0
@@ -89,12 +89,12 @@ class EngineFacts:
     access: ServerAccess | None = None
     """The servers' host names, and how secure the connection to them is.
 
-    None if the backend uses no network, as with a SQLite file or a Unix socket.
+    None if the engine uses no network, as with a SQLite file or a Unix socket.
     """
 
 
 def read_facts(engine: Engine, *, timeout_s: float, measure_s: float) -> EngineFacts:
-    """Read the settings and state of the servers behind ``engine``, a backend such as Redis or etcd.
+    """Read the settings and state of the servers behind ``engine``, such as Redis or etcd.
 
     Wait at most ``timeout_s`` seconds for each server, and spend ``measure_s`` seconds measuring response times. Raises
     `Unavailable`, `Misuse` or `Unsupported` if no server can be read.

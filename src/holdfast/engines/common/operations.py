@@ -1,4 +1,4 @@
-"""Runs backend operations that are written as generators.
+"""Runs engine operations that are written as generators.
 
 An operation does no I/O itself. It yields requests, and receives the replies as the result of ``yield``. So the same
 operation works with blocking connections (`run`) and with asyncio connections (`run_async`).
@@ -19,7 +19,7 @@ R = TypeVar("R")
 Operation = Generator[Sequence[Any], list[Any], Any]
 
 AT_ONCE = 100
-"""The maximum number of backend operations in one batch. The requests of a batch are sent to the server together."""
+"""The maximum number of engine operations in one batch. The requests of a batch are sent to the server together."""
 
 
 def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:

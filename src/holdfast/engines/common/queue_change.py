@@ -1,8 +1,8 @@
 """Computes how a lock's queue changes when clients join it, leave it or renew their leases.
 
 The inputs are the queue, the current time and the operation. The outputs are the new queue, the reply and the
-notifications to send. This module does no I/O and reads no clock. The in-memory backend and the
-document-store backend share it.
+notifications to send. This module does no I/O and reads no clock. The in-memory engine and the
+document-store engine share it.
 """
 
 from __future__ import annotations

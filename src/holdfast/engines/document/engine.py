@@ -1,4 +1,4 @@
-"""A backend that works on any database with compare-and-swap.
+"""An engine that works on any database with compare-and-swap.
 
 It stores each lock's queue of holders and waiters as one small document. Each value that a lock
 protects is another document.
@@ -51,7 +51,7 @@ RENEWALS_AT_ONCE = 1000
 
 
 class DocumentEngine:
-    """A backend that keeps locks and other shared state in a document store with
+    """An engine that keeps locks and other shared state in a document store with
     conditional writes, such as MongoDB.
     """
 

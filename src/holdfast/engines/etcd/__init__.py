@@ -1,1 +1,1 @@
-"""The etcd backend for locks. It talks to etcd over gRPC, and stores each lock request as a key with an etcd lease."""
+"""The etcd engine for locks. It talks to etcd over gRPC, and stores each lock request as a key with an etcd lease."""

@@ -1,4 +1,4 @@
-"""The etcd backend for locks.
+"""The etcd engine for locks.
 
 Each request for a lock is an etcd key that is attached to an etcd lease. The revision that created the key is the
 request's fencing token. etcd's leader decides by its own clock when a lease has expired. A waiting client watches the
@@ -42,7 +42,7 @@ MIN_TTL_S = 2.0
 
 
 class EtcdEngine:
-    """The backend that keeps locks and other shared state in an etcd cluster."""
+    """The engine that keeps locks and other shared state in an etcd cluster."""
 
     def __init__(self, url: str, namespace: str = "") -> None:
         self.target = target_at(url)

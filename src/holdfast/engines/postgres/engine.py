@@ -1,4 +1,4 @@
-"""The PostgreSQL backend for locks and stored values.
+"""The PostgreSQL engine for locks and stored values.
 
 Each operation is one transaction that calls one stored function. For an operation on a lock, the function begins by
 locking the table row of that lock.
@@ -86,7 +86,7 @@ class PostgresEngine:
 
     @property
     def capabilities(self) -> Capabilities:
-        """The features that this PostgreSQL backend supports.
+        """The features that this PostgreSQL engine supports.
 
         Notifications are reported as unsupported if a pooler such as PgBouncer blocks them.
         """

@@ -167,7 +167,7 @@ class AsyncQuorumLink:
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         raise Unsupported(
             "the quorum engine has no groups, so processes cannot be watched as they join or leave: for "
-            "group membership, use another backend, such as a single Redis server"
+            "group membership, use another engine, such as a single Redis server"
         )
 
     async def unwatch(self, turnstile: Turnstile) -> None:

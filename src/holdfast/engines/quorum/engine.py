@@ -1,4 +1,4 @@
-"""The backend for locks on several independent Redis servers, with fencing tokens and no single point of failure.
+"""The engine for locks on several independent Redis servers, with fencing tokens and no single point of failure.
 
 The algorithm is Redlock, with three additions:
 
@@ -6,7 +6,7 @@ The algorithm is Redlock, with three additions:
 * A server that has lost its data gets no vote until every lease that it may have forgotten has expired.
 * A holder can write values that the lock protects. A majority of the servers checks its token on each write.
 
-This backend has only exclusive locks. It supports neither semaphores nor group membership. The locks are not fair:
+This engine has only exclusive locks. It supports neither semaphores nor group membership. The locks are not fair:
 waiters are woken roughly in order of arrival, but another client may get there first.
 """
 

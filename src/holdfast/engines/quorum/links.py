@@ -163,7 +163,7 @@ class QuorumLink:
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         raise Unsupported(
             "the quorum engine has no groups: with a quorum of Redis servers, holdfast cannot track which "
-            "processes join or leave a group; use another backend for that, such as a single Redis server"
+            "processes join or leave a group; use another engine for that, such as a single Redis server"
         )
 
     def unwatch(self, turnstile: Turnstile) -> None:

@@ -1,1 +1,1 @@
-"""The backend for Redis and Valkey. It supports standalone servers, Sentinel setups, and clusters."""
+"""The engine for Redis and Valkey. It supports standalone servers, Sentinel setups, and clusters."""

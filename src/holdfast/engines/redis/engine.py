@@ -1,4 +1,4 @@
-"""The backend for Redis and Valkey.
+"""The engine for Redis and Valkey.
 
 Each operation is one Lua script call. The call that releases a lock also grants it to the next waiter.
 

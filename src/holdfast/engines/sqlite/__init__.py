@@ -1,1 +1,1 @@
-"""The SQLite backend, which keeps locks and stored values in a file that the processes of one machine share."""
+"""The SQLite engine, which keeps locks and stored values in a file that the processes of one machine share."""

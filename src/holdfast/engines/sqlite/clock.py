@@ -1,6 +1,6 @@
 """A clock that all processes on this machine share, and an id that changes at every reboot.
 
-The SQLite backend stores the expiry times of leases as readings of this clock. The clock must therefore keep running
+The SQLite engine stores the expiry times of leases as readings of this clock. The clock must therefore keep running
 while the machine is suspended. A reboot resets the clock, and so invalidates all stored times.
 
 A container with its own time namespace has a different clock. Such containers are rare, and must not share a SQLite

@@ -1,4 +1,4 @@
-"""The SQLite backend, which keeps locks and stored values in a file. It serves the processes of one
+"""The SQLite engine, which keeps locks and stored values in a file. It serves the processes of one
 machine, and needs no server.
 
 When a process dies, its locks are released at once. Each process keeps an operating-system lock on a file of its own,
@@ -118,10 +118,10 @@ class SqliteEngine:
 
     @classmethod
     def from_url(cls, url: str, namespace: str = "") -> SqliteEngine:
-        """Create a SQLite backend from a URL like ``sqlite:///absolute/path``. Raise `Misuse` if the URL is not valid.
+        """Create a SQLite engine from a URL like ``sqlite:///absolute/path``. Raise `Misuse` if the URL is not valid.
 
         A bare ``sqlite://`` means ``holdfast/holdfast.db`` in the user's state folder. ``namespace`` keeps this
-        backend's locks apart from those of other namespaces in the same file.
+        engine's locks apart from those of other namespaces in the same file.
         """
         rest = url.removeprefix("sqlite://")
         if rest == "":

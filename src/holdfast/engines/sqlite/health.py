@@ -1,4 +1,4 @@
-"""Health information about the SQLite backend's database file, for `holdfast doctor`.
+"""Health information about the SQLite engine's database file, for `holdfast doctor`.
 
 The file is neither changed nor created. It is read without locking, so that no other process has to wait. Such a read
 does not see changes that are still in SQLite's write-ahead log.

@@ -1,4 +1,4 @@
-"""A client's connection to the SQLite backend, in two versions: one for threads, and one for asyncio."""
+"""A client's connection to the SQLite engine, in two versions: one for threads, and one for asyncio."""
 
 from __future__ import annotations
 
@@ -69,9 +69,9 @@ class SqliteLink:
         self._process.close()
 
     def abandon(self) -> None:
-        """Do nothing, because the SQLite backend has its own fork handlers that close its files and sockets.
+        """Do nothing, because the SQLite engine has its own fork handlers that close its files and sockets.
 
-        Other backends use this method to drop the connections that a forked child has inherited.
+        Other engines use this method to drop the connections that a forked child has inherited.
         """
 
 

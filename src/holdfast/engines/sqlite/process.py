@@ -1,4 +1,4 @@
-"""Manages one client's resources in the SQLite backend: its transactions, its lock file, and its notifications.
+"""Manages one client's resources in the SQLite engine: its transactions, its lock file, and its notifications.
 
 The blocking client and the asyncio client both use this code.
 """

@@ -1,4 +1,4 @@
-"""The operations on lock queues in the SQLite backend, such as joining a queue, leaving it, and renewing a lease.
+"""The operations on lock queues in the SQLite engine, such as joining a queue, leaving it, and renewing a lease.
 
 Each operation runs in one transaction, which locks the whole database file.
 """

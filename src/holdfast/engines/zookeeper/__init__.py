@@ -1,1 +1,1 @@
-"""The ZooKeeper backend, which implements locks with ephemeral sequential nodes."""
+"""The ZooKeeper engine, which implements locks with ephemeral sequential nodes."""

@@ -1,4 +1,4 @@
-"""The ZooKeeper backend for locks and other shared state.
+"""The ZooKeeper engine for locks and other shared state.
 
 Each lock request is an ephemeral znode. A waiting request watches the znodes of the requests that block it.
 

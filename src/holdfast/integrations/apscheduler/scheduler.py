@@ -39,7 +39,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
     ``client`` is a blocking holdfast client, and ``name`` is the name of the election.
 
-    If the leader dies, another scheduler takes over within ``ttl_s`` seconds. The default is 15. On a backend with
+    If the leader dies, another scheduler takes over within ``ttl_s`` seconds. The default is 15. On an engine with
     sessions, such as ZooKeeper, the default follows from the session timeout instead.
 
     With a shared job store, everything works as with a single scheduler. Any process may add or change jobs.

@@ -22,7 +22,7 @@ SHARED_MEMORY = Path("/dev/shm")
 
 
 def url_of(location: str) -> str:
-    """Return the backend URL for a Django cache ``location``.
+    """Return the engine URL for a Django cache ``location``.
 
     ``memory://``, which is meant for tests, is implemented as a temporary SQLite file. Each process gets its own, even
     after a fork. Other URLs are returned unchanged.

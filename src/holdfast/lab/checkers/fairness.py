@@ -1,5 +1,5 @@
 """Checks, from a test's recorded events, that locks were granted first come, first served. This applies
-to backends that promise it.
+to engines that promise it.
 
 Request B has unfairly overtaken request A if all of these are true:
 

@@ -1,8 +1,8 @@
-"""Adjusts the linearizability check for backends, such as a Redis quorum, on which a change of writer is not atomic.
+"""Adjusts the linearizability check for engines, such as a Redis quorum, on which a change of writer is not atomic.
 
-Before a lock holder can write a protected value, it must call ``open`` to become the only writer. On these backends,
+Before a lock holder can write a protected value, it must call ``open`` to become the only writer. On these engines,
 that call has two steps. First, the servers start refusing earlier holders. Only then does the caller become the writer.
-Tests on such a backend set the field ``stepwise`` in their ``start`` event.
+Tests on such an engine set the field ``stepwise`` in their ``start`` event.
 
 Between the two steps, the old writer is already refused, but there is no new writer yet. If the caller dies at that
 point, the second step never happens. No sequential order of operations would explain such a refusal.

@@ -1,4 +1,4 @@
-"""An adapter that lets fault-injection tests use the lock of the library tooz, on several backends.
+"""An adapter that lets fault-injection tests use the lock of the library tooz, on several engines.
 
 tooz keeps the lock alive by sending heartbeats from its own thread.
 """

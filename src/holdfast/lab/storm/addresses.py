@@ -1,4 +1,4 @@
-"""Finds the server addresses in a backend's URL.
+"""Finds the server addresses in an engine's URL.
 
 Fault-injection tests use them to put a proxy in front of each server, and to tell whether the
 servers are on this machine.
@@ -18,7 +18,7 @@ Address = tuple[str, int]
 
 PORTS = {"redis": 6379, "valkey": 6379, "redis+quorum": 6379, "postgresql": 5432, "postgres": 5432, "etcd": 2379,
          "zookeeper": 2181, "mysql": 3306, "mariadb": 3306, "mongodb": 27017, "consul": 8500, "http": 80}  # fmt: skip
-"""Maps a URL scheme to its default port. A scheme is listed only if its URLs can name all of the backend's servers. A
+"""Maps a URL scheme to its default port. A scheme is listed only if its URLs can name all of the engine's servers. A
 test needs those addresses to route each server's traffic through a fault-injecting proxy.
 """
 

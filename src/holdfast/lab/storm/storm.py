@@ -95,7 +95,7 @@ def impossible_faults(target: StormTarget, faults: Sequence[str]) -> dict[str, s
     for name in faults:
         if FAULTS[name].network and not target.hosts:
             found[name] = (
-                "the test cannot route connections to this backend through its proxy, which injects network faults"
+                "the test cannot route connections to this engine through its proxy, which injects network faults"
             )
         elif FAULTS[name].server and not target.servers:
             found[name] = "only a server that the test has started itself can be restarted or wiped"

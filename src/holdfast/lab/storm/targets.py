@@ -143,7 +143,7 @@ def _observed_expiry_s(ttl_s: float) -> float:
     """Return the longest time, in seconds, for which a dead process's lock can stay held if
     leases last ``ttl_s`` seconds.
 
-    This is for backends such as S3, which cannot expire leases. There, a waiting client uses its own clock to
+    This is for engines such as S3, which cannot expire leases. There, a waiting client uses its own clock to
     decide that a lease has expired.
     """
     # Waiting clients detect an expired lease themselves, by watching it go unrenewed for one TTL. At worst they start

@@ -78,7 +78,7 @@ class StoreAdmin:
         partitions: int = PARTITIONS,
         adopt: bool = False,
     ) -> StoreAdmin:
-        """Create a key-value store on the servers ``nodes``. The list of servers is saved on the backend that
+        """Create a key-value store on the servers ``nodes``. The list of servers is saved on the engine that
         ``client`` is connected to.
 
         All servers must answer, and none may belong to another store. If the creation fails, you can try again, with
@@ -88,7 +88,7 @@ class StoreAdmin:
         such as ``replicas`` and ``partitions``, must be the same as before. This is useful if the list of servers:
 
         - was lost,
-        - should move to another backend, or
+        - should move to another engine, or
         - has been hard-coded in programs until now.
         """
         map = StoreMap(name, secrets.token_hex(8), servers_of(nodes), replicas, write, read, partitions)
@@ -103,7 +103,7 @@ class StoreAdmin:
                 drive(cell.write(replace(map, store=cell.store or map.store, epoch=BEGUN)))
             elif replace(cell.map, store=map.store) != map:
                 raise Misuse(
-                    f"a store named {name!r} already exists on this backend, with different nodes or "
+                    f"a store named {name!r} already exists on this engine, with different nodes or "
                     "settings: use `holdfast store apply` to change its nodes, or `holdfast store set-url` "
                     "to change their URLs"
                 )

@@ -1,10 +1,10 @@
 """Rebuilds the configuration of an existing key-value store from its nodes (servers), without touching their data.
 
-This is what ``holdfast store create --adopt`` does. A store's configuration is normally saved on a lock backend.
+This is what ``holdfast store create --adopt`` does. A store's configuration is normally saved on a lock engine.
 Adoption saves it there anew, in three situations:
 
 - The saved configuration was lost.
-- The configuration should move to another backend.
+- The configuration should move to another engine.
 - The list of nodes was hard-coded in programs until now. Those programs keep working until the
   store's nodes are changed.
 

@@ -41,7 +41,7 @@ class ShardedStore(StoreBase):
     - For a fixed set of servers, pass a list of URLs as ``nodes``. To name the servers, pass a dict that maps names to
       URLs or `Server` objects. A URL points to a Redis or Valkey server, or to a file as ``sqlite:///…``.
     - If the set can change, run ``holdfast store create`` first. It saves the list of servers on one of holdfast's lock
-      backends, such as etcd. Connect to that backend with `holdfast.connect`, and pass the client as ``nodes``. The
+      engines, such as etcd. Connect to that engine with `holdfast.connect`, and pass the client as ``nodes``. The
       store reads the saved list, and follows changes to it.
 
     The options are:

@@ -91,7 +91,7 @@ class StoreMap:
     after: Servers | None = None
     done: frozenset[int] = frozenset()
     in_cell: bool = field(default=False, repr=False, compare=False)
-    """True if this list of servers is saved on a lock backend, where it can be updated. False if
+    """True if this list of servers is saved on a lock engine, where it can be updated. False if
     it was given in the program.
     """
     strict: bool = field(init=False, repr=False, compare=False)

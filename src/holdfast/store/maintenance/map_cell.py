@@ -1,4 +1,4 @@
-"""Loads and saves a replicated store's list of servers (`StoreMap`), which is kept on the lock backend.
+"""Loads and saves a replicated store's list of servers (`StoreMap`), which is kept on the lock engine.
 
 Any client can read the list. To change it, a client must hold the lock that protects it.
 """

@@ -1,4 +1,4 @@
-"""Conformance tests that every lock backend must pass for cells.
+"""Conformance tests that every lock engine must pass for cells.
 
 A cell is a stored value that only a lock's holder may write. Fencing tokens keep former holders from overwriting it.
 """
@@ -58,7 +58,7 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    # Replay the first `open` request, as if the network had delivered a duplicate late. The backend must reject it,
+    # Replay the first `open` request, as if the network had delivered a duplicate late. The engine must reject it,
     # because a second `open` has superseded it.
     assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted

@@ -1,6 +1,6 @@
-"""`Seat`, the test client that the conformance tests use to talk to a lock backend or a document store.
+"""`Seat`, the test client that the conformance tests use to talk to a lock engine or a document store.
 
-Each `Seat` plays one client process. It has a short method for each backend request, such as ``enter`` and ``leave``
+Each `Seat` plays one client process. It has a short method for each engine request, such as ``enter`` and ``leave``
 for a lock's queue. This module also has helpers for waiting and for running asyncio connections.
 """
 
@@ -33,12 +33,12 @@ from ...model import (
 T = TypeVar("T")
 
 CALL_S = 30.0
-"""The timeout in seconds for each request that a test sends to the lock backend. It is generous, because the server may
+"""The timeout in seconds for each request that a test sends to the lock engine. It is generous, because the server may
 be starved of CPU on a busy machine.
 """
 
 LEARNS_LATE = ("zookeeper", "etcd")
-"""The backends that may be late in telling a lock's new holder that other clients are waiting. The holder may not find
+"""The engines that may be late in telling a lock's new holder that other clients are waiting. The holder may not find
 out until it first renews its lease.
 """
 
@@ -63,7 +63,7 @@ class Loop:
         self.thread.start()
 
     async def link(self, engine: Engine) -> Any:
-        """Return a new asyncio connection object for the lock backend ``engine``.
+        """Return a new asyncio connection object for a lock engine.
 
         This method is a coroutine so that the object is created inside the event loop.
         """
@@ -154,7 +154,7 @@ class Seat:
         return self.call(self.engine.list(prefix))
 
     def pages(self, prefix: str = "") -> Iterator[Page]:
-        """List what the backend stores under names that start with ``prefix``, such as locks and groups. Yield
+        """List what the engine stores under names that start with ``prefix``, such as locks and groups. Yield
         the list one page at a time.
         """
         page = self.call(self.engine.page(prefix))

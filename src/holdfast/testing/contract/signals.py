@@ -1,4 +1,4 @@
-"""Conformance tests for the notifications that every lock backend must send.
+"""Conformance tests for the notifications that every lock engine must send.
 
 A waiting client must be told when it gets the lock (ADMITTED). A holder must be told when others are
 waiting for its lock (WANTED).
@@ -249,7 +249,7 @@ def test_changes_are_announced_to_watchers_only(seats: Callable[..., Seat]) -> N
     member.enter(GROUP, member.claim("a", 0))
     watcher.hears(CHANGED, GROUP.address)
     # Like a real client, the watcher reads the group's members after being told of a change. Any further notification
-    # from the backend must then be about a newer change.
+    # from the engine must then be about a newer change.
     watcher.look(GROUP)
     watcher.signals.clear()
     member.leave(GROUP, "a")

@@ -1,4 +1,4 @@
-"""Conformance tests that every lock backend must pass for the queues behind locks, semaphores and groups.
+"""Conformance tests that every lock engine must pass for the queues behind locks, semaphores and groups.
 
 The code calls such a queue a *turnstile*. The tests check how clients join it, get their turn, and leave.
 """
@@ -320,7 +320,7 @@ def test_a_look_shows_who_and_since_when(seat: Seat) -> None:
     assert (a.id, a.token, a.weight, a.admitted, a.owner, a.payload) == (
         "a", entered.token, 2, True, "host:1", b"\x00pay",
     )  # fmt: skip
-    # The backend reports how long ago `a` was requested. Allow 5 seconds of slack, because some backends use whole
+    # The engine reports how long ago `a` was requested. Allow 5 seconds of slack, because some engines use whole
     # seconds or their own clock.
     assert 0 <= a.age_s < monotonic() - began + 5
     assert 0 < a.remaining_s <= 39.0
@@ -348,8 +348,8 @@ PAGES = {
     "postgres": "postgres.engine.PAGE",
     "quorum": "quorum.listing.PAGE",
 }
-"""For each backend, the constant that sets its page size for listing locks. A test patches the constant to force small
-pages. The document-store backends share one constant, and are not listed here.
+"""For each engine, the constant that sets its page size for listing locks. A test patches the constant to force small
+pages. The document-store engines share one constant, and are not listed here.
 """
 
 

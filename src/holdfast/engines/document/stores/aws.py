@@ -1,4 +1,4 @@
-"""Code shared by the DynamoDB and S3 backends. It creates boto3 clients with short timeouts, and converts their
+"""Code shared by the DynamoDB and S3 engines. It creates boto3 clients with short timeouts, and converts their
 errors to holdfast exceptions.
 """
 

@@ -31,7 +31,7 @@ class Workload:
     not listed have one permit.
     """
     needs: ClassVar[tuple[str, ...]] = ("cells",)
-    """The features that the backend under test must support, as names of fields of `Capabilities`."""
+    """The features that the engine under test must support, as names of fields of `Capabilities`."""
     turnstiles: ClassVar[tuple[str, ...]]
     """The locks that this workload uses, each written as ``kind:name``.
 

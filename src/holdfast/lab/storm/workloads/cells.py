@@ -66,8 +66,8 @@ class CellWorkload(Workload):
         with self.recorder.call("read", KEY) as done:
             found = self.cell.read([])
             done["value"] = _text(found.value)
-            # The quorum backend replicates data over several Redis servers, and its reads may report an outdated
-            # version number. So record the version only for other backends.
+            # The quorum engine replicates data over several Redis servers, and its reads may report an outdated
+            # version number. So record the version only for other engines.
             if self.client.capabilities.engine != "quorum":
                 done["version"] = found.version
 
@@ -91,7 +91,7 @@ class CellWorkload(Workload):
         The result goes into the test's event log.
         """
         # Test how the server reacts when a former lock holder tries to open a stored value for writing. Call the
-        # backend directly, because the public API would refuse without asking the server.
+        # engine directly, because the public API would refuse without asking the server.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)

@@ -1,3 +1,3 @@
-"""The Kubernetes backend, which stores each lock or value as JSON in a Kubernetes Lease object."""
+"""The Kubernetes engine, which stores each lock or value as JSON in a Kubernetes Lease object."""
 
 from .store import KubernetesStore as KubernetesStore
