@@ -38,7 +38,7 @@ def on(tmp_path: Path) -> Iterator[Commands]:
         commands.close()
 
 
-def load_storm_result(on: Commands, *options: str) -> Ended:
+def stormed(on: Commands, *options: str) -> Ended:
     return on.ended(on.start("storm", "--out", "out", *options))
 
 
@@ -57,7 +57,7 @@ def kinds_of_faults(folder: Path) -> set[str]:
 
 
 def test_all_workloads_keep_their_promises_on_the_embedded_engine(on: Commands) -> None:
-    done = load_storm_result(on, "--engine", "sqlite", *QUICK, "--faults", "pause,kill,step,evict")
+    done = stormed(on, "--engine", "sqlite", *QUICK, "--faults", "pause,kill,step,evict")
     assert done.code == 0, done.out + done.err
     found = verdicts(on.folder / "out" / "sqlite")
     assert found.keys() == set(WORKLOADS)
@@ -70,7 +70,7 @@ def test_all_workloads_keep_their_promises_on_the_embedded_engine(on: Commands) 
 @pytest.mark.slow
 def test_a_redis_is_started_cut_off_restarted_and_emptied_and_its_tokens_and_cells_stay_right(on: Commands) -> None:
     faults = ("cut", "silence", "slow", "restart", "flush")
-    done = load_storm_result(on, "--engine", "redis", *SMALL, "--for", "9s", "--workload", "counter,cells",
+    done = stormed(on, "--engine", "redis", *SMALL, "--for", "9s", "--workload", "counter,cells",
                    "--faults", ",".join(faults))  # fmt: skip
     assert done.code == 0, done.out + done.err
     folder = on.folder / "out" / "redis"
@@ -80,7 +80,7 @@ def test_a_redis_is_started_cut_off_restarted_and_emptied_and_its_tokens_and_cel
 
 @pytest.mark.slow
 def test_an_engine_that_is_given_is_attacked_through_our_own_members_only(on: Commands, redis_url: str) -> None:
-    done = load_storm_result(on, "--engine", redis_url, *SMALL, "--for", "2s", "--workload", "set,election")
+    done = stormed(on, "--engine", redis_url, *SMALL, "--for", "2s", "--workload", "set,election")
     assert done.code == 0, done.out + done.err
     folder = on.folder / "out" / "engine-1"
     assert verdicts(folder).keys() == {"set", "election"}
@@ -110,7 +110,7 @@ def test_a_store_is_started_cut_off_and_restarted_and_keeps_its_promises(on: Com
 
 @pytest.mark.slow
 def test_a_store_that_is_given_is_reached_through_proxies(on: Commands, mysql_url: str) -> None:
-    done = load_storm_result(on, "--engine", mysql_url, *QUICK, "--workload", "set", "--faults", "cut")
+    done = stormed(on, "--engine", mysql_url, *QUICK, "--workload", "set", "--faults", "cut")
     assert done.code == 0, done.out + done.err
     assert kinds_of_faults(on.folder / "out" / "engine-1") == {"cut"}
 
@@ -203,7 +203,7 @@ def test_a_redis_that_lets_former_holders_open_a_cell_is_found_out(on: Commands)
     """The bug is planted into every process."""
     (on.folder / "sitecustomize.py").write_text(NO_FENCE_ON_OPEN)
     on.environment["PYTHONPATH"] = str(on.folder)
-    done = load_storm_result(on, "--engine", "redis", *SMALL, "--for", "5s", "--workload", "cells", "--faults", "none")
+    done = stormed(on, "--engine", "redis", *SMALL, "--for", "5s", "--workload", "cells", "--faults", "none")
     assert done.code == 1, done.out + done.err
     assert not verdicts(on.folder / "out" / "redis")["cells"]["linearizable"], done.out
 
@@ -213,17 +213,17 @@ def test_a_redis_that_lets_former_holders_open_a_cell_is_found_out(on: Commands)
 
 @pytest.mark.slow
 def test_a_wrong_call_is_one_clear_line(on: Commands) -> None:
-    done = load_storm_result(on, "--engine", "redis://me:secret@h.example")
+    done = stormed(on, "--engine", "redis://me:secret@h.example")
     assert (done.code, done.out) == (2, "")
     assert done.complaint.startswith("holdfast: redis://me:***@h.example is on another machine")
-    done = load_storm_result(on, "--engine", "redis://127.0.0.1:1")
+    done = stormed(on, "--engine", "redis://127.0.0.1:1")
     assert (done.code, done.out) == (69, "")
     assert "127.0.0.1:1" in done.complaint
 
 
 def test_a_missing_server_says_its_package(on: Commands) -> None:
     on.environment["PATH"] = str(on.folder)
-    done = load_storm_result(on, "--engine", "redis")
+    done = stormed(on, "--engine", "redis")
     assert (done.code, done.out) == (2, "")
     assert "the package redis-server" in done.complaint
 
@@ -233,7 +233,7 @@ def test_a_missing_server_says_its_package(on: Commands) -> None:
 
 @pytest.mark.slow
 def test_a_rival_is_attacked_as_ours_is_and_both_are_told_beside_each_other(on: Commands) -> None:
-    done = load_storm_result(on, "--rival", "redis-py", *SMALL, "--for", "2s", "--faults", "pause")
+    done = stormed(on, "--rival", "redis-py", *SMALL, "--for", "2s", "--faults", "pause")
     assert done.code == 0, done.out + done.err
     rows = [line.split("  ") for line in done.out.splitlines()[2:]]
     names = [next(filter(None, row)).strip() for row in rows if len(row) > 1]
