@@ -119,8 +119,8 @@ class BlockingLink(Protocol):
     Any thread may call any method, also after an interrupt such as Ctrl-C.
     """
 
-    # An implementation may also have an attribute `reading`, of type `runtimes.threads.SignalReading`. With it, a
-    # thread that waits for a lock reads the server's notifications itself, without going through a background thread.
+    # Besides the members below, a class that implements this protocol may define `reading`, an optional attribute that
+    # speeds up notifications. See `runtimes.threads.SignalReading`.
 
     @property
     def inbox(self) -> str:
@@ -302,29 +302,22 @@ class Engine(Protocol):
         ...
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        """Build a request that gives a lock's holder write access to the stored value named ``cell``. The reply
-        contains the current value.
+        """Build a request that makes a lock's holder the only permitted writer of the record named ``cell``. The reply
+        contains the record's value.
 
-        ``fence`` contains the holder's fencing token. Once the request has succeeded, the engine refuses writes with
-        older tokens. The request fails if a holder with a newer token has already opened the value.
-
-        If the reply is lost, the request can safely be sent again.
+        The server saves the holder's fencing token, ``fence``, and from then on rejects older tokens.
+        The request is safe to retry.
         """
         ...
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        """Build a request that writes atomically to the record named ``cell``. A record holds a byte string and a dict.
+        """Build an atomic compare-and-set request for the record named ``cell``. It succeeds only if ``version`` and
+        the fencing token ``fence`` both match the record's.
 
-        ``value``, unless None, replaces the byte string. ``changes`` set or delete keys of the dict.
-
-        The server accepts the write only if both of these are true:
-
-        - ``version`` is the record's current version.
-        - ``fence``, the writer's fencing token, is the one from the last successful `open` request.
-
-        Retries are safe: the server executes each ``op_id`` only once.
+        ``value``, unless None, replaces the record's main value. ``changes`` set or delete its key-value entries.
+        ``op_id`` is an idempotency key that makes retries safe.
         """
         # On every engine, the cost of this request must depend only on how much data it writes, not on how much
         # the record already contains.

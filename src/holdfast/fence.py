@@ -178,10 +178,10 @@ def _is_cross_slot(error: Exception) -> bool:
 
 @lru_cache(maxsize=1 << 10)
 def _fence_keys(key: str) -> tuple[str, str]:
-    """Return two candidate names for the Redis key that stores the highest fencing token of ``key``.
+    """Return the name of the Redis key that stores the fencing token for ``key``, and a fallback name.
 
-    The first is the usual name. The second is a substitute for Redis Cluster, in the same hash slot as ``key``. It is
-    '' if no substitute is needed.
+    Redis Cluster rejects a name that is not in the hash slot of ``key``. The fallback is for that
+    case, and is otherwise ''.
     """
     # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash tag,
     # and put both keys into the same hash slot. A key that already has a hash tag just gets the suffix. Do not change

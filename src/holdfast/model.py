@@ -183,17 +183,15 @@ def is_named(address: str, prefix: str) -> bool:
 
 
 class Fence(NamedTuple):
-    """A lock holder's permission to write a stored value. The server accepts writes only with the newest permission.
-
-    A higher fencing ``token`` is newer. One holder can get several permissions, and
-    ``opening`` is their sequence number.
+    """The fencing token and related ids that a lock holder sends with each write. The server uses them to reject writes
+    from earlier holders of the lock.
     """
 
     turnstile: str  # the lock that the client holds, such as "lock:invoice"
     token: int
     claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
-    # Each time a lock holder opens a stored value for writing, it gets the next number, from 1. This orders writers
-    # that have the same fencing token.
+    # A lock holder numbers its write handles 1, 2, 3 and so on during a lease. If two handles for the same data have
+    # the same fencing token, only the later one may write.
     opening: int
 
 

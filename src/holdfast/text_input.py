@@ -159,12 +159,12 @@ def _utf8(stream: BufferedIOBase) -> Iterator[bytes]:
 
 
 def _has_appended_utf8(text: str, *, is_end: bool) -> bool:
-    """Return whether ``text``, decoded as UTF-16, seems to have UTF-8 lines appended. ``>>`` creates such
-    files in some Windows shells.
+    """Return whether a UTF-16 file seems to have UTF-8 lines appended. Some Windows shells cause that with ``>>``.
 
-    Look for the characters that UTF-8 line endings turn into when misread as UTF-16. ``is_end`` says whether ``text``
-    is the last part of the file.
+    ``text`` is a chunk of the file, decoded as UTF-16. The keyword argument ``is_end`` is True for the last chunk.
     """
+    # Look for UTF-8 line endings that were wrongly decoded as UTF-16. The bytes "\r\n" become U+0A0D. Any ASCII
+    # character followed by "\n" becomes one of U+0A00 to U+0A7F.
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 
 

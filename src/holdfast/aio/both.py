@@ -40,7 +40,7 @@ class Both:
 
     @property
     def name(self) -> str:
-        """The name of the holdfast lock that was passed as ``new`` to ``Both(old, new)``."""
+        """The name of the holdfast lock that this object wraps."""
         return self._new.name
 
     async def acquire(self, timeout_s: float | None = None) -> Lease:
@@ -57,8 +57,8 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # `strategy_for` raises an error if the caller would deadlock on a lock that it already holds. Check that before
-        # acquiring anything, so that the error needs no cleanup.
+        # Fail early if the caller already holds the lock and would deadlock. We call `strategy_for` only
+        # because it makes that check.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = await self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
@@ -78,11 +78,10 @@ class Both:
     async def _acquire_pair(
         self, new: Callable[[float | None], Awaitable[Lease | None]], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire both locks of ``Both(old, new)``: first another library's lock, then a holdfast lock. Return the
-        holdfast lease, or None on a timeout.
+        """Acquire another library's lock and then a holdfast lock, in order to hold both. Return the holdfast
+        lease, or None on a timeout.
 
-        ``new(seconds_left)`` acquires the holdfast lock. ``block`` is ``x`` in ``async with x:``,
-        and None for a direct call.
+        The callback ``new`` takes a timeout and acquires the holdfast lock.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=True)

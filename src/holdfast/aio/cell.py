@@ -82,10 +82,7 @@ class OpenCell(StaysInProcess):
 
     @property
     def version(self) -> int:
-        """The version number of this stored value.
-
-        Every write increases it. So does `Cell.open`, which writes a lock holder's fencing token next to the value.
-        """
+        """The stored value's version number. It increases each time the value is written or opened for writing."""
         return self._opening.version
 
     @property

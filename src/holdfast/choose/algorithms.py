@@ -205,8 +205,8 @@ def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
             def figure(column: str, row: str = one.title) -> float | None:
                 return table.figure(row, column)
 
-            # Read the benchmark result for the busiest node's load, divided by the average load. `most` is empty if the
-            # benchmark had too few keys per node to measure that.
+            # The benchmark's "max / mean" column measures imbalance: 1.2 means that the busiest node had 20% more load
+            # than average. The column is empty if the benchmark used too few keys.
             most = table.numbers(one.title, "max / mean")
             found[one.key] = RingFigures(
                 figure("get_node, hot, ns") or 0.0, figure("batch, cold, ns") or 0.0, figure("bytes / node") or 0.0,

@@ -61,10 +61,9 @@ class Criterion(Generic[C]):
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` is at least nearly as good as ``best``. For example, is this lock engine nearly
-        as fast as the fastest one?
+        """Return whether ``candidate`` scores close enough to ``best`` to count as a tie in a ranking.
 
-        "Nearly" means worse by at most the factor ``self.tolerance``.
+        For example, if ``self.tolerance`` is 1.5, a latency of 14 ms ties with one of 10 ms.
         """
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:

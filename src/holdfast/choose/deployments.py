@@ -100,10 +100,10 @@ class Deployment:
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether to turn on this lock server's option to detect crashed clients.
+        """Return whether to enable the lock server's crash detection, so that a crashed client's locks are freed
+        within ``takeover_s`` seconds.
 
-        The user wants a crashed client's lock freed within ``takeover_s`` seconds. Return True if the option exists,
-        and even the shortest lease would take longer to expire.
+        Return False if a short lease would expire soon enough, or if the server cannot detect crashes.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 

@@ -92,10 +92,9 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return filters that reject lock options, such as ``sticky=True``, that conflict with a user's
-    requirements, ``answers``.
+    """Return rules that exclude unsuitable lock settings, given the user's ``answers`` to a questionnaire.
 
-    Each filter takes one choice of options. It returns the reason for rejecting that choice, or None.
+    For example, if the user wants a fair lock, one rule excludes settings that let a process jump the queue.
     """
 
     def recipe(one: ModeOnDeployment) -> str | None:
@@ -141,9 +140,9 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
-    """Return the speed criteria for ranking lock options such as ``sticky=True``, most important first.
+    """Return the performance metrics by which to compare lock configurations, most important first.
 
-    The criteria depend on ``answers``, the user's description of how the lock will be used.
+    Which metrics matter depends on the user's ``answers`` to a questionnaire.
     """
     again = Criterion[ModeOnDeployment]("time to take it again", lambda one: one.pair_s, duration, tolerance=SAME)
     turns = Criterion[ModeOnDeployment](

@@ -126,8 +126,8 @@ def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> floa
     For example, 1.2 means that the busiest node has 20% more load than an ideal scheme would give it.
     """
     if sampled and isinstance(placement, HashRing):
-        # We have no real keys from the user, only generated ones. For a hash ring, it is more exact to compute how much
-        # of the ring each node owns than to count those keys.
+        # We want to know how evenly a hash ring spreads keys over its nodes. Random sample keys would only give an
+        # estimate, so compute each node's exact share of the ring instead.
         return _busiest(balance(placement))
     # Even an ideal hash function gives some nodes more keys than others, by chance. So compare the busiest node with
     # the busiest one under a random assignment of the same number of keys.

@@ -115,10 +115,10 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark locks on the server at the URL ``engine``. Return updated copies of ``measured`` and ``answers``.
+    """Benchmark the lock server at the URL ``engine``. If no URL is given, benchmark a temporary SQLite database.
 
-    The results are added to ``measured``. ``answers`` describes the user's setup; unless ``engine`` is None, the server
-    is added to it as already running.
+    Return updated copies of the benchmark results (``measured``) and of the description of the
+    user's setup (``answers``).
     """
     from ..choose.measure_locks import measure
 

@@ -56,10 +56,8 @@ def show_notes(notes: Iterable[str]) -> None:
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
-    """Return example Python code that connects to the lock server ``best`` and creates a lock.
-
-    `holdfast choose lock` prints this code as its recommendation. ``advice`` gives the lock's type and TTL. ``mode``
-    gives extra options, such as ``sticky=True``.
+    """Return sample Python code that shows a user how to connect to a lock server and create a
+    lock with the given settings.
     """
     url = best.url
     if best.servers and best.needs_death_detection(advice.answers.takeover_s):
@@ -97,12 +95,10 @@ def side_by_side(advice: LockAdvice) -> Any:
 
 
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
-    """Return how long a crashed client's lock stays blocked on the lock server ``one``, as a text such as ``≤ 15 s``.
+    """Return how long a lock stays blocked after its holder crashes, as a text such as ``≤ 15 s``.
 
-    Normally the lock is blocked until its lease of ``ttl_s`` seconds expires. Some servers can detect the crash sooner.
-
-    SQLite always does. Others are assumed to do so only if every lease would exceed ``takeover_s``, the longest
-    delay that the user accepts.
+    Normally that is the time until the lease expires. If the lock server is set up to detect
+    crashes, it is the detection time.
     """
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
@@ -110,10 +106,8 @@ def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
 
 
 def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
-    """Print a ranking of ways to acquire a lock repeatedly, such as queueing each time or
-    keeping the lock between uses.
-
-    ``mode`` is that ranking. A last line shows how much slower it would be to poll for the lock.
+    """Print a speed comparison of the ways to acquire a lock, such as queueing and polling. The
+    recommended way comes first.
     """
     show_text("\nHow to take the lock:")
     for index, placed in enumerate(mode.ranked):

@@ -354,15 +354,11 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
-    """Start reading a batch job's input lines from ``source``, or from stdin if it is None. With ``null``,
-    split the input at NUL bytes.
+    """Start reading a batch job's items, one per line, from ``source`` or else from stdin. With ``null``,
+    NUL bytes separate the items.
 
-    Return ``(items, wait_s)``. A worker without input joins a job that another worker starts. ``wait_s`` is how many
-    seconds it waits for that job by default:
-
-    - 0 if there is input.
-    - `WAIT_S` if stdin is /dev/null.
-    - Infinite if stdin is a terminal or closed.
+    Return the items and a default timeout in seconds. If there is no input here, the timeout says how long to wait for
+    another process to supply some.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

@@ -37,13 +37,9 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace`` to a click command, and pass it a ``client`` for the
-    lock server that they select.
+    """Decorate a click command so that it connects to the lock server given by ``--engine`` and ``--namespace``.
 
-    The client is closed when the command returns. It is None if the user names the servers with ``--node`` instead.
-
-    The callback ``only_looks`` says whether the command is read-only. A read-only command never
-    creates a SQLite database file.
+    The command receives the connection as its argument ``client``. The connection is closed when the command returns.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
@@ -51,6 +47,7 @@ def engine_options(
     @functools.wraps(command)
     def with_client(*args: Any, engine: SecretUrl | None, namespace: str, **options: Any) -> Any:
         if options.get("map") is not None:
+            # The user has listed the data servers directly, with --node, so the command needs no lock server.
             return command(*args, client=None, **options)
         # These imports are local so that subcommands that need no engine start faster.
         from ..engines import resolve, target_or_default
@@ -63,6 +60,7 @@ def engine_options(
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
         if only_looks(options):
+            # The command is read-only, so it must not create a SQLite database file.
             look_only(found)
         with Client(found) as client:
             return command(*args, client=client, **options)
@@ -71,11 +69,11 @@ def engine_options(
 
 
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace``, which select a lock engine, to a read-only click command.
+    """Add the options ``--engine`` and ``--namespace``, which select a lock database, to a read-only click command.
 
-    If the engine is a SQLite file that does not exist, the command does not create it. With ``--probe``, the command
-    takes a test lock, and so is not treated as read-only.
+    If the user selects a SQLite file that does not exist, the command does not create it.
     """
+    # The option --probe makes a command take a test lock, so the command is then no longer read-only.
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
 
 

@@ -61,8 +61,8 @@ before the name, as in ``election:nightly``.
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # The name may also have a "shared" lock, which commands started with `holdfast run --shared` or `--holders`
-        # hold. Its holders block everyone else, so choose them for eviction first.
+        # Evict the lock's shared holders (readers) first, because an exclusive holder has to wait for them. The server
+        # lists them separately, under the kind "shared".
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:

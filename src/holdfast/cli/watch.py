@@ -86,9 +86,8 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        # The window was resized, so redraw at once with the old data. A notification of new
-                        # data may have been consumed along with the resize. Post another, so that the next
-                        # iteration fetches the data.
+                        # The terminal was resized, so redraw it at once with the data that we already have. That data
+                        # may be stale, so post CHANGED to make the next loop iteration refresh it.
                         follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))

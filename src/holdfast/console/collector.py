@@ -173,13 +173,10 @@ class StatusCollector:
             self._publish_fleet(self.follower.view)
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
-        """Fetch the status of all leader elections, process groups and partitioned workloads, for
-        display in the web console.
+        """Fetch an overview for the web console: who leads each election, which worker processes are alive, and how
+        work is divided among them.
 
-        After the first call, a partition is fetched again only while it is changing owner.
-
-        ``lengths`` remembers each lease's estimated TTL from call to call. ``patience_s`` is the
-        request timeout in seconds.
+        ``patience_s`` is the request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -202,9 +199,9 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the locks of the partitions (shards of a workload) in ``sets`` that are unowned or changing owner.
+        """Return the locks that the web console should poll to find out which worker takes over a partition of a job.
 
-        The web console polls these locks to display the new owners promptly. At most `BATCH` are returned,
+        Only partitions without a stable owner are included. The list has at most `BATCH` locks,
         least recently polled first.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
@@ -302,9 +299,7 @@ class StatusCollector:
             self._rest_at = self._runtime.now() + cost_s / BUSY_SHARE
 
     async def _read(self, turnstiles: Sequence[Turnstile], give_up_at: float | None = None) -> None:
-        """Fetch the holders and waiters of the locks in ``turnstiles``, and update the web console's page with them.
-
-        Locks that holdfast uses internally for partitions are cached, but not shown in the page's list of locks.
+        """Ask the server who holds each of the given locks and who is waiting, and update the web console's data.
 
         Raises `Unavailable` if the server has not answered by the time ``give_up_at``.
         """
@@ -343,8 +338,8 @@ class StatusCollector:
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
         took_s.append((now - began) / max(1, count))
-        # Estimate the server's work per request from the fastest recent request. Slower ones include delays on our
-        # side. While there are few samples, cap the estimate at `USUAL_S`.
+        # Estimate how much load our polling puts on the server. Go by the fastest recent request, because slower ones
+        # include delays on our own machine.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
             # Postpone the next status poll in proportion to the cost of this one. For example, if `SHARE` is 0.01, then

@@ -92,18 +92,15 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Write atomically to a record on the server. A record holds a byte string and a dict.
+    """Update a record on the server atomically, and return whether each of the ``changes`` had an effect.
 
-    ``opening`` is the record's handle, from `open_cell`. ``value``, unless None, replaces the byte string. ``changes``
-    set or delete keys of the dict. Retries stop at the time ``give_up_at``.
-
-    Return one bool per change: True if it had an effect.
+    ``changes`` set or delete the record's key-value entries. ``value``, unless None, replaces its main value.
 
     Raises:
 
     - `StaleToken` if another writer has taken over.
     - `Unavailable` if the server could not be reached and nothing was written.
-    - `OutcomeUnknown` if the write may have happened. The next call resends it first, to keep writes in order.
+    - `OutcomeUnknown` if the write may or may not have happened.
     """
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -116,6 +113,7 @@ async def put(
     for change in changes:
         check_name(change.key, "key")
     if opening.pending is not None:
+        # The server never confirmed our previous write. Resend that one first, to keep the writes in order.
         await _settle(session, opening, *opening.pending)
     request = session.engine.put(opening.cell, opening.fence, opening.version, session.new_id(), value, changes)
     return (await _settle(session, opening, request, value, give_up_at)).applied

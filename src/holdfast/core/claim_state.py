@@ -35,10 +35,8 @@ UnderWay = Literal["", "renewal", "release"]
 
 
 class ClaimObserver(Protocol):
-    """Callbacks for events on a lock that this client holds.
-
-    `on_wanted` is called when other clients wait for the lock, and `on_ended` when its lease ends. `may_release` is
-    called to approve an automatic release of the lock.
+    """Callbacks for events on a lock that this client holds, for example when another client asks for
+    the lock or the lease ends.
     """
 
     # Any thread may call the methods below.

@@ -12,8 +12,9 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the server does not answer.
     """
-    # Evict the client with two requests. The first removes it from the lock. The second stores a tombstone, which stops
-    # a delayed request from adding it back. A single request that does both looks like a normal release, so the evicted
-    # client's `release()` would not report the lost lock.
+    # First remove the evicted client from the lock. Then store a tombstone, so that a delayed message cannot add it
+    # back.
     for tombstone in (False, True):
+        # Keep removal and tombstone in separate requests. Otherwise the server would mistake the evicted client's own
+        # release for a retry of ours, and report success instead of a lost lock.
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

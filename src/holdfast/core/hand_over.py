@@ -161,8 +161,7 @@ class _Asking:
         self._to = to
         self._stay_out_s = stay_out_s
         self._former: Leader | None = None  # the election's original leader, which is to be replaced
-        # The ids of the other candidates that were waiting in the election while its original
-        # leader was still in office.
+        # The ids of the candidates that we have seen waiting to succeed the election's outgoing leader.
         self._rivals: set[str] = set()
         self._asked = ""  # the id of the election leader that we last asked to resign
         self._request: ClaimState | None = None
@@ -213,12 +212,13 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the election's original leader, the one that is to be replaced.
+        """Return whether ``leader`` is the candidate that was leading the election when the user
+        asked for a change of leader.
 
-        It is still recognized if it has resigned and been re-elected under a new id.
+        A candidate keeps that status even if it resigns and wins again under a new id.
         """
-        # Comparing processes (`owner`) is not enough, because one process can run several candidates in an election.
-        # The ids in `_rivals` are known to belong to other candidates than the former leader.
+        # A leader gets a new id when it is re-elected, so recognize it by its process (`owner`). That process may also
+        # have other candidates in the election, so exclude their ids (`_rivals`).
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -242,8 +242,8 @@ class _Asking:
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # A leader that resigns can be barred from re-election for `stay_out_s` seconds. Apply that only to the
-        # election's original leader, and not to its successors.
+        # The user wants to replace a leader and keep it out of the election for `stay_out_s` seconds. If the wrong
+        # candidate wins next, we ask it to resign too, but do not keep it out.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

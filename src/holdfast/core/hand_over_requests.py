@@ -63,10 +63,9 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether another waiting candidate has been chosen as the next leader of the election ``elected``.
+    """Return whether this process should let another candidate win the leader election ``elected``.
 
-    Any process can choose one by calling ``hand_over(to=...)``. If several candidates were chosen, only the first
-    counts, so that they do not step aside for each other forever.
+    It should if a user has picked a different waiting candidate as the next leader, with ``hand_over(to=...)``.
     """
     if not session.engine.capabilities.groups:
         return False
@@ -74,6 +73,8 @@ async def is_another_named(session: Session, elected: Turnstile, give_up_at: flo
     if not names:
         return False
     waiting = (await session.call(session.engine.look(elected), give_up_at)).waiting
+    # Users may have picked several processes as the next leader. The earliest pick wins. Otherwise two of them could
+    # each keep letting the other go first.
     for name in names:
         if is_named(name, session.owner):
             return False

@@ -49,10 +49,7 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Handle the notification ``signal`` about a lock's lease.
-
-        If the lease has ended, record that the thread or task that acquired the lock no longer holds it.
-        """
+        """Receive a notification that a lock's lease may have ended. If it has, stop listing the lock as held."""
         if self.claim_state.ended:
             self.holder.forget(self)
 
@@ -69,12 +66,12 @@ class LeaseHolder:
         # lost, the value is the lost lease.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        # For an asyncio task, this is a weak reference to its task-local storage. That object has a method
-        # `has_ended()`, which says whether the task has finished. For a thread, this stays None.
+        # If the lock holder is an asyncio task, we ask its task-local storage whether the task has finished. This field
+        # is a weak reference to that storage, or None for a thread.
         self.local_values: weakref.ref[Any] | None = None
         self._mutex = mutex  # needed because other threads also update this holder's list of locks
-        # Add this thread or task to `everyone`, the set of all lock holders in this client. If it exits without
-        # releasing its locks, other threads can still find them there.
+        # Register in the set of all lock holders. That lets another thread release our locks if our own
+        # thread exits without doing so.
         self._everyone = everyone
         everyone.add(self)
 
@@ -88,10 +85,8 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Adopt this record of a thread's locks in a forked child process.
-
-        The fork may have happened inside ``with lock:``, and the child needs the record to exit that block. The
-        arguments replace the parent's mutex and the parent's set of such records.
+        """Reinitialize this object after a fork, so that the child process can exit ``with lock:``
+        blocks that the parent entered.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -113,8 +108,8 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # The lock has `sticky=True`, so successive acquisitions share one lease. Here, `claim_state` stands for
-                # just the acquisition that was never released. Watch only that one, and leave the shared lease alone.
+                # The holder exited without releasing its lock, so warn if other clients wait for it. This lock reuses
+                # its lease (`sticky=True`), so attach the warning to the acquisition instead of the lease.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -138,13 +133,10 @@ class LeaseHolder:
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Record that this thread or task is releasing the lock ``key`` once. Nothing is sent to the server.
+        """Record that this thread or task has finished with the lock ``key``. Raises KeyError if
+        it does not hold the lock.
 
-        ``block`` is ``x`` at the end of ``with x:``, and None for a call of ``release()``. Raises
-        KeyError if the lock is not held.
-
-        Return ``(lease, must_release)``. The flag is False if, for example, an outer block
-        still holds a reentrant lock.
+        Return the lock's lease, and whether the caller must now release it on the server.
         """
         with self._mutex:
             if block is None and key not in self.held:
@@ -152,8 +144,8 @@ class LeaseHolder:
                 return lost, lost is not None
             found = self.top(key, block)
             if found is not None and found.lease is None:
-                # The application called `release()` inside its `with` block, so the block's own lease is gone. If it
-                # then called `acquire()` again, release the lease from that call.
+                # Support the pattern `with lock: lock.release(); ...; lock.acquire()`. When that block exits, its
+                # original lease is gone, so release the one from the inner `acquire()`.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None:
@@ -209,9 +201,8 @@ class AbandonedLeaseWatch:
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Always return False: the client must never release an abandoned lock automatically.
-
-        The thread that acquired the lock has exited, but it may have passed the lease to another thread.
+        """Return False, so that a lock stays held even if the thread that acquired it exits. That thread may have
+        passed the lease to another one.
         """
         return False
 
@@ -298,10 +289,12 @@ class HeldLeases:
         if own.ended:
             own.ended.pop(key, None)
         if block is not None or not hasattr(lease, "_claim_state"):
-            # Keep this record even if the lease ends early, because a `with` block looks it up when it exits.
+            # List the lock as held until it is released, even if its lease expires first. A `with` block needs to find
+            # the lock in the list when it exits.
             own.add(key, Acquisition(lease, block))
             return
-        # The lock was taken with `acquire()`. Subscribe to the end of its lease, so that this record is removed then.
+        # List the lock as held, and subscribe to the end of its lease. The lock then drops off the list even if the
+        # application never calls `release()`.
         new = UnscopedAcquisition(own, key, lease)
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
@@ -311,10 +304,8 @@ class HeldLeases:
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Record that the current thread or task is releasing the lock ``key`` once. Nothing is sent to the server.
-
-        ``block`` is ``x`` at the end of ``with x:``, and None for a call of ``release()``. Raises
-        KeyError if the lock is not held.
+        """Record that the current thread or task has finished with the lock ``key``. Raises KeyError if
+        it does not hold the lock.
 
         Return the lock's lease, and whether the caller must now release it on the server.
         """
@@ -348,7 +339,8 @@ class HeldLeases:
         """After a fork, record which locks the parent holds, so that the child can exit ``with``
         blocks that the parent entered.
         """
-        # A forked child inherits only the records of which locks are held. The parent process still owns the locks.
+        # We are in a forked child. Keep the parent's lists of held locks, but guard them with our own mutex. The locks
+        # themselves still belong to the parent.
         self._inherited = holders
         for holder in holders:
             holder.move(self._mutex, self._everyone)

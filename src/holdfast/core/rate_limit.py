@@ -69,10 +69,10 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Use up one ``permit`` of a rate limiter, by letting it expire instead of releasing it.
+    """Count one call against a rate limit. Return False if ``permit`` expired before it could be used.
 
-    For a limit of 100 calls per minute, the permit stays taken for one more minute. Return False if it has already
-    expired, because this process or the server stalled.
+    The rate limiter is a semaphore. Each call takes one permit and keeps it until it expires,
+    for example after a minute.
     """
     try:
         await leases.detach(session, permit)

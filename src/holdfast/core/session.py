@@ -151,10 +151,10 @@ class Session(EngineClient):
         return await self._entered(claim_state, sent, status, nowait, give_up_at)
 
     async def _prepare(self, give_up_at: float) -> None:
-        """Wait until this client may acquire another lock.
+        """Wait until this client is ready to request a lock.
 
-        A client that is behind with renewing its leases must catch up before it takes on more. Some engines also
-        require a subscription to the server's notifications.
+        The client is ready once it has no overdue lease renewals, and has subscribed to any server
+        notifications that it needs.
         """
         # Raises `Misuse` if the client is closed, and `Unavailable` if it cannot catch up on
         # renewing its leases in time.

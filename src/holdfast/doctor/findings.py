@@ -105,10 +105,9 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Check that all servers replied. Return an empty list if they did, or else a list with one warning
-    about the unreachable ones.
+    """Return a list with one warning if any lock servers are unreachable, or else an empty list.
 
-    Locks need ``enough`` servers to work. The warning's severity is "unsafe" if fewer replied, and otherwise "risky".
+    The warning's severity is "risky" if locks still work, and "unsafe" if too few servers are left.
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:

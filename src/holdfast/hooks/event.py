@@ -30,11 +30,7 @@ ONLY_WHILE_HELD = ("renewed", "wanted")
 
 
 class Event(NamedTuple):
-    """An event in the lifecycle of a lease, as passed to hooks. A lifecycle runs from the first attempt to
-    acquire the lease until its end.
-
-    A lease is usually on a lock. Membership of a group and ownership of a partition are leases
-    too, with the same events.
+    """An event that is passed to monitoring hooks when something happens to a lock, such as being acquired or lost.
 
     The values of ``kind``::
 
@@ -50,22 +46,18 @@ class Event(NamedTuple):
         lost         END: the lease ended before its holder released it
         detached     END: the holder let go of the lease without releasing it, for another process to take over
 
-    The events come in the order of this regular expression, where END is any of the last four kinds:
+    The events of one attempt to acquire a lock match this regular expression:
     ``waiting? (held (renewed | unsure | wanted)* END | gave_up | refused)``.
 
+    Each attempt has exactly one final event, unless the process dies first. A forked child reports no events for
+    attempts that its parent began.
+
     ``elapsed_s`` is the time since the attempt began. In the events after ``held``, it is the time since ``held``.
-
-    Each lifecycle has exactly one final event, unless the process dies first. A forked child reports no more events for
-    the lifecycles that it inherits.
-
-    With the lock option ``sticky=True``, a process keeps its lease between uses of the lock. Each use has its own
-    lifecycle, but all report the same ``token`` and ``claim``. Waiting for such a lock within the process sends nothing
-    to the server, so ``claim.id`` is empty in those events.
     """
 
     kind: str
     turnstile: Turnstile
-    """The lock, semaphore or group that the lease is for.
+    """The lock, semaphore or group that the lease is for. Group membership and partition ownership are leases too.
 
     ``turnstile.kind`` is ``lock``, ``rwlock``, ``semaphore``, ``group`` and so on. ``turnstile.name`` is its name.
     ``turnstile.address`` combines the two, as in ``lock:invoice``.
@@ -75,6 +67,8 @@ class Event(NamedTuple):
 
     ``claim.weight`` is the number of permits requested. For a read-write lock, it is 1 for a reader
     and much larger for a writer.
+
+    ``claim.id`` is empty while waiting within the process for a ``sticky=True`` lock, because no request is sent.
     """
     token: int
     elapsed_s: float
@@ -91,6 +85,9 @@ class Event(NamedTuple):
     life: int = 0
     """An id that ties together all events of one acquisition of a lock, from the first attempt to the end of the lease.
     It is unique within this process.
+
+    With the lock option ``sticky=True``, one lease serves several acquisitions. Each acquisition has its own events,
+    but all report the same ``token`` and ``claim``.
     """
 
 
@@ -175,11 +172,10 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Return the name under which to report the lock event ``kind``, or '' to drop a
-        duplicate or out-of-order event.
+        """Check a new lock event against the earlier ones, before it is sent to the user's callbacks.
 
-        A name is changed only to keep the sequence consistent. For example, a lock already reported as "held" must end
-        with "released" rather than "gave_up".
+        Return '' to drop a duplicate or out-of-order event. Otherwise return its ``kind``, corrected if it
+        contradicts an earlier event.
         """
         # Events come from several threads, so they can repeat or contradict each other. For example, one thread may see
         # the lock granted just as another stops waiting for it.

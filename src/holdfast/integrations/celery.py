@@ -191,8 +191,8 @@ def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    # A lock holder with our task id is an earlier run of this task, whose worker has presumably died. Return the time
-    # left on its lease. This is only an estimate, since a live worker would renew the lease.
+    # A Celery task stores its id in the lock that it holds. The time left on that lock is only an estimate, because a
+    # task that is still alive will renew it.
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 

@@ -185,8 +185,8 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # The demo wants the paused worker to be left with unsaved results. Its subprocess waits for as long as this
-        # file exists, so delete the file to let the subprocess finish.
+        # The worker is paused, but its subprocess is not. Deleting this file tells the subprocess to finish. That
+        # leaves the worker with unsaved results, which is the situation to demonstrate.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) with unsaved results, for longer than its lease of {TTL_S:g} s"
@@ -266,10 +266,8 @@ class _Demo:
         return 0 if state is None else self.records.count(state).done
 
     def _all_at_work(self) -> bool:
-        """Return whether the fault-tolerance demo is ready to kill one worker process and pause another.
-
-        All workers must have started, and the batch job must contain every file to be hashed. The two chosen workers
-        must be in the middle of a task.
+        """Return whether a batch job is fully under way, so that a demonstration of crash recovery can begin to
+        kill and pause its workers.
         """
         state = self.records.state()
         return (
@@ -312,8 +310,8 @@ class _Demo:
         """Overwrite one stored result of ``holdfast demo`` with a wrong value, to show that the
         final verification notices.
         """
-        # To corrupt a result for the demo, we need write access, which only the batch job's workers have. So join as a
-        # worker. The real workers have exited, so we get access to every partition of the results.
+        # The server lets only a batch job's workers change the job's results. So join as a worker. All other workers
+        # have exited, so this one gets access to every result.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)

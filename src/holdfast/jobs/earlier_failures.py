@@ -14,11 +14,7 @@ from .state import JobState
 
 
 class ItemAction(Enum):
-    """What a batch job does with a work item: run it, wait, or leave it out.
-
-    Only items that failed in an earlier run can wait or be left out. The user may have removed them from the input
-    since. So they wait while the input is read, and are left out if it no longer has them.
-    """
+    """A batch job's decision about one work item: run it now, decide later, or skip it."""
 
     RUN = 1
     WAIT = 2
@@ -26,10 +22,10 @@ class ItemAction(Enum):
 
 
 class EarlierFailures:
-    """The policy for retrying the work items that failed in an earlier run of a batch job.
+    """The retry policy for a batch job that the user runs again after failures.
 
-    An item is retried only if it is in this run's input too. So all such items wait until the
-    whole input has been read.
+    For example, a job processes a list of files and fails on one. The next run retries that file only
+    if the user lists it again.
     """
 
     def __init__(self) -> None:
@@ -45,33 +41,27 @@ class EarlierFailures:
 
     @property
     def are_decided(self) -> bool:
-        """Whether a restarted batch job has decided which of its failed work items to retry.
-
-        It retries those that are still in its input, so this is False until the whole input has been read.
-        """
+        """Whether a batch job has already chosen which failures from its earlier runs to retry."""
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Postpone the decision on which of a batch job's failed work items to retry. This only sets a flag.
-
-        Call it while the job's input is still being read. An item is retried only if that input contains it.
+        """Suspend the retrying of failures from a batch job's earlier runs, until `decide` is called.
+        This method does not block.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Settle which failed work items a restarted batch job retries: all except those that the user
-        has removed from its input.
+        """Choose which failures from a batch job's earlier runs to retry. All are retried, except those that
+        ``notes`` marks as skipped.
 
-        Call this once the whole input has been read. ``notes`` lists the removed items, and ``state``
-        identifies the current run.
+        ``state`` identifies the job's current run.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return what a batch job should do with the work item ``item``.
+        """Return whether a batch job should run the work item ``item`` now, decide later, or skip it.
 
-        The answer is `RUN`, unless the item failed in an earlier run. Such an item gets `WAIT` while the job's input is
-        being read. It then gets `RUN` if the input still contains it, or `LEAVE_OUT` to skip it.
+        Only an item that failed in an earlier run can be delayed or skipped.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

@@ -48,9 +48,8 @@ class JobCheck:
         self._seen: JobState | None = None
 
     def has_work(self) -> bool:
-        """Return whether a batch job has work left for this process.
-
-        If it has none, the reason is saved to be shown to the user.
+        """Return whether this worker process has work to do. If there is none yet, this may first wait for
+        another process to submit some.
         """
         if self._is_interrupted():
             return False
@@ -108,8 +107,8 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                # "nothing to do" is the status of a batch job that is still empty. Here the job has received work, but
-                # other processes have already finished it. So stop waiting for work.
+                # A worker is idle either because no work was submitted yet ("nothing to do"), or because all work is
+                # finished. Here it is finished, so stop waiting.
                 break
         return False
 

@@ -214,9 +214,9 @@ class JobInput:
     # before the last line is read.
 
     def unpublished(self, partitions: int) -> list[int]:
-        """Return the numbers of the shards of a batch job for which this process still has work items to upload.
+        """List the partitions of a shared work queue for which this process still has items to upload.
 
-        ``partitions`` is the total number of shards.
+        The partitions are numbered from 0 to ``partitions - 1``.
         """
         with self._writing() as execute:
             if not self._tracks:

@@ -83,8 +83,8 @@ class JobMember:
         self._error: BaseException | None = None
         self._printer = printer
         self._counters: JobCounters | None = None  # The batch job's latest progress counters from the server.
-        # A cache of the batch job's progress counters per partition. Finished partitions are taken from here instead of
-        # the server. It is None while any process is submitting work, which could make them unfinished again.
+        # The batch job's progress at the last poll, cached to avoid asking the server about finished work again. The
+        # cache is not used while new work is being submitted.
         self._known: JobCounters | None = None
         # The highest count of work items that the server has ever reported. A lower count later
         # means that it has lost data.
@@ -164,8 +164,8 @@ class JobMember:
         try:
             before = self._count(None)
             self._summary.done_before = before.done
-            # Tell the publisher whether earlier runs of this batch job left permanently failed work items, including
-            # any about to be retried. If there are none, it need not fetch their list.
+            # Note whether the batch job's dead-letter queue has any entries. An empty queue does not
+            # have to be downloaded later.
             self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
             self._runner.earlier.load(notes)
@@ -198,9 +198,8 @@ class JobMember:
             summarize(self._summary, self._records, state, counters)
 
     def _note_failures(self) -> None:
-        """Save the ids and exit codes of the work items whose failure has aborted this batch job.
-
-        The next run needs the ids, so that it can skip failed items that the user has removed from the input.
+        """Save on the server which work items made a batch job abort, and their exit codes. The job's next run uses
+        this record to decide what to retry.
         """
         failed = self._runner.stopped_by
         codes = {id: failed.pop(id) for id in list(failed)}
@@ -311,10 +310,10 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Decide which work items to retry, among those that failed in an earlier run of this batch job. An item is
-        retried if the current input still contains it.
+        """Choose which failures from a batch job's earlier runs to retry.
 
-        ``publishing`` means that some process is still adding input, so the decision has to wait.
+        The choice needs the complete list of work items. So it is postponed if ``publishing`` is True, which means that
+        items are still being uploaded.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -323,18 +322,18 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Read a batch job's progress counters from the server, and return them. Also reload any of this process's
-        local data that they show to be stale.
+        """Fetch and return a batch job's progress counters. Also refresh this process's copy of the work
+        queue if it is out of date.
 
-        ``known`` is an earlier result, or None. Counters that were already final in it are not read again.
+        ``known`` is an earlier result to use as a cache, or None.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
         self._most_items = max(self._most_items, counters.items)
         for part, done in done_here.items():
             if counters.counters[part.partition].done < done:
-                # We have saved more completed work items than the server now reports, so it has lost data. Discard our
-                # local state for this partition of the batch job, so that the lost items run again.
+                # The server reports fewer finished work items than we saved there, so it has lost data. Forget our own
+                # record of what is finished, so that those items run again.
                 self._partitions.discard(part)
         for partition in counters.unfinished:
             owned = self._partitions.owned.get(partition)

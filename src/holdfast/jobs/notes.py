@@ -81,23 +81,20 @@ class JobNotes(NamedTuple):
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of this batch job record, with more failed work items added.
+        """Return a copy with ``codes`` added to the list of failures that aborted a batch job.
 
-        ``codes`` maps the id of each item to its exit code. Use this only for items that caused the job to abort.
+        ``codes`` maps the id of each failed work item to its exit code.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Return a copy of this batch job record with an updated skip list: the failed work
-        items that will not be retried.
+        """Check each failed work item of a batch job with ``is_wanted(id)``. Return a copy of this record that marks
+        the unwanted items as skipped.
 
-        Each worker calls this to take the items that it wants to retry off the list.
-
-        - ``session``: the number of the job's current run. Each run starts with all failed items on the list.
-        - ``dead``: the ids of permanently failed items, which start on the list too.
-        - ``is_wanted``: takes an item's id, and returns whether to retry it.
+        ``session`` is the number of the job's current run. ``dead`` has the ids in the job's dead-letter queue.
         """
         if self.session == session and self.unlisted is not None:
+            # A work item is skipped only if no worker wants it. So check only the items that are still unwanted.
             candidates = self.unlisted
         else:
             candidates = tuple(dict.fromkeys([*self.failed, *dead]))

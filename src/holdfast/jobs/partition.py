@@ -71,7 +71,7 @@ class OwnedPartition:
 
     @property
     def lost(self) -> bool:
-        """Whether this process's lease on one partition of a batch job has ended. A voluntary release counts too."""
+        """Whether this worker's lease on a share of the work has ended, either by being lost or by being released."""
         return self.lease.state in ("LOST", "RELEASED")
 
     @property
@@ -83,9 +83,8 @@ class OwnedPartition:
 
     @property
     def is_open(self) -> bool:
-        """Whether this process is ready to save results for its partition of a batch job.
-
-        It first has to register with the server as their only writer. That happens when it loads its first work items.
+        """Whether this worker process can save results yet. This becomes True when it first loads
+        work items from the server.
         """
         return self._opened is not None
 
@@ -116,13 +115,12 @@ class OwnedPartition:
         return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
-        """Take up to ``count`` work items from this queue, as arguments for one subprocess. Several are taken only if
-        they fit into ``room`` bytes. Return the items, and how often they were tried before.
+        """Remove the next batch of items from this work queue. Return (items, number of times they were tried before).
 
-        A failed item has priority if its retry is due at ``now``. It runs alone, so that another
-        failure affects no other items.
+        Items are combined up to a limit of ``count`` items or ``room`` bytes. ``now`` is the current time.
         """
         if self._retries and self._retries[0][0] <= now:
+            # A batch of work items succeeds or fails as a whole. So an item that has already failed is retried alone.
             _, tries, item = heapq.heappop(self._retries)
             return [item], tries
         if self.loading and len(self._fresh) < count:
@@ -142,11 +140,10 @@ class OwnedPartition:
         heapq.heappush(self._retries, (at, tries, item))
 
     def is_behind(self, published: PublishedInput, state: JobState) -> bool:
-        """Return whether this in-memory work queue is out of date, because items were added or the user has
-        asked to retry failed ones.
+        """Return whether this local copy of a work queue must be reloaded from the server.
 
-        ``published`` describes the items that the server has now. ``state`` is the batch job's latest state, which
-        counts the requests to retry.
+        A reload is needed after items were added, or after the user asked to retry failed items. ``published`` and
+        ``state`` are the server's latest data.
         """
         return self.blocks != published.blocks or self._counters.retrial != state.retrials
 
@@ -290,9 +287,10 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Get a fresh handle for saving a batch job's results, so that a write that got no answer can be retried.
+        """Wait until the server responds again after a failed write. Then reopen the record in which
+        this worker saves its results.
 
-        Keep trying until the server answers. Raises `LeaseLost` if this process's lease expires first.
+        Raises `LeaseLost` if the worker's lease ends first.
         """
         assert self._cell is not None
         while not self.lost:

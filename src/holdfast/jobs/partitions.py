@@ -142,11 +142,10 @@ class OwnedPartitions:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Block until a batch job has a task for the calling worker thread, and return it. Return None once this
-        process is stopping. Call `task_done` after each task.
+        """Block until there is a task for the calling worker thread, and return it. Return None on shutdown. Call
+        `task_done` after each task.
 
-        A task has at most ``count`` input lines. Their total size is at most ``room`` bytes, but a single line may be
-        larger. An empty task means "fetch more lines from the server".
+        Work items are combined into one task up to a limit of ``count`` items or ``room`` bytes.
         """
         with self._changed:
             while not self.stopping:

@@ -105,8 +105,8 @@ class OrderedPrinter(OutputPrinter):
         # These arrays locate each item's output in the temporary file, by offset and size. The index is the item's
         # position in the input. A size of -1 means that the output has not arrived yet.
         self._starts, self._sizes = array("q"), array("q")
-        # Subprocess output is printed in input order, but some has no place in that order and is printed last. This
-        # lists the (offset, size) of each such output in a temporary file.
+        # The command outputs to print last, each as (offset, size) in a temporary file. For example, the output of work
+        # submitted on another machine comes after that of local work.
         self._others: list[tuple[int, int]] = []
         self._next = 0
 
@@ -141,13 +141,13 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            # This process only helps with work that others submitted, so it has no input order to
-            # follow. Print the result at once.
+            # Command outputs are normally printed in the order in which the user listed the work items. This process
+            # was given no such list, so print right away.
             self._print(start, size)
             return
         if position is None or self._sizes[position] >= 0:
-            # This result cannot be printed in input order, so print it last. Its input line either came from another
-            # process, or already has a result.
+            # Command outputs are printed in the order in which the user listed the work items. This item is not on the
+            # list, or has run twice. So print its output last.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size

@@ -33,11 +33,10 @@ input is still being read.
 
 
 class InputPublisher:
-    """An uploader that sends this process's input lines to the server, where all workers of a batch job can read them.
-    ``is_done`` is True once it has finished.
+    """An uploader that sends work items to the server, where all workers of a batch job can fetch them. ``is_done`` is
+    True once it has finished.
 
-    If any of these lines failed in an earlier run, the job retries them. Pass ``retries_dead=True`` to retry all
-    of the job's failed lines.
+    With ``retries_dead=True``, it also marks all failures from the job's earlier runs for retry.
     """
 
     def __init__(self, records: JobRecords, given: JobInput, partitions: OwnedPartitions, retries_dead: bool) -> None:
@@ -97,9 +96,9 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Compare a batch job's previously failed items with this process's input, and save the result on the server.
+        """Tell the server which failures from a batch job's earlier runs this process wants to retry.
 
-        The job retries a failed item only if it is still in the input of some worker process.
+        For example, a file that could not be processed last time is retried if the user has listed it again.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []

@@ -91,20 +91,19 @@ class StreamPublisher:
                         on_published(partition)
 
     def _learn(self, state: JobState, partition: int, blocks: int) -> None:
-        """Find out which input lines of a batch job are already on the server, to avoid uploading them twice.
+        """Download the items that a shared work queue already has, and mark them locally as uploaded. This
+        avoids uploading duplicates.
 
-        The server has ``blocks`` blocks of lines for this ``partition``. Only blocks that are new to
-        this process are downloaded.
+        ``partition`` selects one part of the queue, and ``blocks`` is the number of chunks stored in that part.
         """
         for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
             self._read[partition] = number
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
-        """Yield the input lines that still have to be sent to the server for one ``partition`` of a
-        batch job, a list at a time.
+        """Yield blocks of items for the caller to upload to one ``partition`` of a shared work queue.
 
-        The caller must send each list before continuing. When the generator resumes, it marks that list as sent.
+        A block counts as uploaded as soon as the caller asks for the next one.
         """
         while block := self._given.next_block(partition, state.partitions):
             yield block

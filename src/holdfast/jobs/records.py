@@ -144,10 +144,9 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Fetch a batch job's `JobNotes` from the server. They record which command the job runs, and which
-        failed items made the job stop.
+        """Fetch a batch job's metadata from the server: a hash of its command line, and the ids of failed work items.
 
-        Restarting the job from scratch resets them to empty.
+        Metadata from before the job was last reset is ignored.
         """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 

@@ -97,13 +97,11 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
 
 
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
-    """Find a shell script in ``argv`` that contains the placeholder ``{}``, as in ``sh -c 'gzip {}'``. Substituting
-    input into such a script risks shell injection.
+    """Detect a risk of shell injection: an xargs-style ``{}`` inside a shell script, as in ``sh -c 'gzip {}'``.
 
-    Return (shell name, index in ``argv``, whether holdfast can parse that shell's syntax), or None.
-
-    ``sh -c {}`` does not count, because it runs the input as code on purpose.
+    Return (shell name, index of the script in ``argv``, whether we can parse that shell's syntax), or None.
     """
+    # Ignore an argument that is only the placeholder `{}`. A user who writes `sh -c {}` wants to run arbitrary code.
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):
         name = os.path.basename(argument).removesuffix(".exe")

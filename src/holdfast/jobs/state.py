@@ -85,10 +85,10 @@ class PartitionCounters(NamedTuple):
         return json.dumps(self).encode()
 
     def dead(self, retrials: int) -> int:
-        """Return how many items in this partition of a batch job have failed permanently (dead letters).
+        """Return how many work items have failed permanently.
 
-        ``retrials`` counts the user's requests to retry all failed items. Return 0 if this partition has yet to handle
-        the latest request, since its failed items will run again.
+        ``retrials`` is the number of times that the user has asked to retry all failures. If that number has risen
+        since the failures were counted, they will run again, so return 0.
         """
         return self.failed if self.retrial == retrials else 0
 
@@ -102,9 +102,7 @@ class PublishedInput(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None) -> PublishedInput:
-        """Parse the JSON ``data`` into a `PublishedInput`, a count and hash of uploaded work items. If ``data`` is None
-        or empty, the count is zero.
-        """
+        """Deserialize an instance from the JSON ``data``. Return an empty instance if ``data`` is None or empty."""
         if not data:
             return PublishedInput()
         fingerprint, blocks = json.loads(data)

@@ -19,10 +19,9 @@ def summarize(
     counters: JobCounters,
     is_given: Callable[[str], bool] | None = None,
 ) -> None:
-    """Fill in ``summary`` with a batch job's totals and failed items, across all its worker processes.
+    """Fill in ``summary``, the final report of a batch job, with the totals and failures of all its workers.
 
-    A failed item is ignored if the user has since removed it from the job's input. ``is_given(id)`` tells whether an
-    item is still in the input. By default, that information comes from the server.
+    ``is_given(id)`` selects which failed work items to report. If it is None, report all that this run has not skipped.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -37,7 +36,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # The job's summary cannot list any more failures. Reading on would only serve to count failed items
-                # that the user has removed from the input, and there are none.
+                # The report already lists the maximum number of failures, and their total is known. So there
+                # is no need to read the rest.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

@@ -39,19 +39,18 @@ POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Wait until a background thread has read the first work item of a batch job into ``given``. Then wait a little
-    longer, since a complete input is cheaper to compare with the server's copy.
+    """Wait until a background thread has read the first item of a stream, such as stdin, into the buffer ``given``.
+    Then give that thread a little time to read the rest.
 
-    Return early if the input ends or ``is_interrupted()`` is true. If the first item is slow to arrive, call ``tell``
-    with a message for the user.
+    Return early at the end of the input, or if ``is_interrupted()`` is true. ``tell`` notifies the user of a long wait.
     """
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):
         if silent_until < monotonic():
             silent_until = float("inf")
             tell("still waiting for the first item on stdin; with < /dev/null this process joins without items")
-    # Keep waiting for the end of the input as long as lines arrive very fast, as from a file. Once it is complete, a
-    # single comparison shows whether the server already has it.
+    # Input that arrives very fast probably comes from a file, and will end soon. So keep waiting for its end,
+    # for up to `FAST_S` seconds.
     fast_until = monotonic() + FAST_S
     while True:
         count, until = len(given), monotonic() + READ_S

@@ -56,7 +56,7 @@ class ItemRunner:
         wake: Callable[[], None],
         printer: OutputPrinter | None,
     ) -> None:
-        self.is_unused = True  # True until this process starts its first subprocess for the batch job.
+        self.is_unused = True  # True until this worker starts its first subprocess.
         self.earlier = EarlierFailures()
         # A batch job can stop because its command failed for an input item. This maps the ids of such items to their
         # exit codes, until they are saved on the server.
@@ -129,10 +129,9 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether a batch job should run ``item`` now.
+        """Return whether to run the work item ``item`` now.
 
-        An item that failed in an earlier run is retried only if the user submits it again. Otherwise this method marks
-        it as still failed. If it is too early to tell, the item is requeued.
+        Before returning False, either put the item back in the queue for later, or record it as failed.
         """
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:

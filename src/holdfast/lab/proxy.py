@@ -97,10 +97,8 @@ def every(connection: ProxiedConnection) -> bool:
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Match every ``connection``. Use this filter with `TcpProxy.silence` to block the connections that are
-    open now, but allow new ones.
-
-    That method treats only its default filter, `every`, as covering future connections too.
+    """Select the connections that are open right now, as a filter for `TcpProxy.silence`. To block future connections
+    as well, use the filter `every` instead.
     """
     return True
 

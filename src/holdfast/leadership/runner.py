@@ -127,6 +127,8 @@ class LeaderRunner:
             if may_run:
                 code = self._keep_running(term)
         finally:
+            # A new leader must wait for the child processes of a crashed leader to end. If our wait was cut short,
+            # resign silently, which makes the next leader wait instead.
             self._give_up(term, silently=bool(term.silent) and not may_run)
         self._signals.raise_if_stopped()
         if code is None and term.request is not None:
@@ -154,11 +156,10 @@ class LeaderRunner:
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
     def _holds_off(self, term: LeadershipTerm) -> bool:
-        """Delay this new leader's work if the previous leader crashed, since that leader's subprocess may still be
-        running. The delay is `RestartPolicy.hold_off_s` seconds.
+        """Pause after winning a leader election, if the previous leader crashed. This gives its orphaned child
+        processes `RestartPolicy.hold_off_s` seconds to end.
 
-        Return True if work may start. Return False if this process lost the leadership, or was
-        asked to stop or step down.
+        Return True to go ahead, or False if this process should no longer be the leader.
         """
         if self._policy.hold_off_s and term.silent:
             self._tell(
@@ -171,8 +172,7 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # With `silently`, stepping down looks like a crash, so the next leader waits before it starts work. This is
-        # needed while an earlier, crashed leader's subprocess may still be running.
+        # If we resign silently, the next elected leader assumes that we crashed, and pauses before it starts work.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -197,10 +197,11 @@ class LeaderRunner:
     # The following methods run the user's command (CMD) while this process leads, and restart it after failures.
 
     def _keep_running(self, term: LeadershipTerm) -> int | None:
-        """Run the user's command while this process is the elected leader. Restart it after failures, up to the
-        configured limit, and finally return None.
+        """Run the user's command while this process is the elected leader. Restart the command
+        after failures, up to a limit.
 
-        In run-once mode, do not restart it. Return an exit code for this process instead.
+        The result is None, except in run-once mode. In that mode, return the command's exit
+        code instead of restarting it.
         """
         while True:
             ended = self._command.run(term)

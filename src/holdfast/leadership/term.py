@@ -102,10 +102,10 @@ class LeadershipTerm:
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
         """Publish the elected leader's ``state``, such as "running", for other processes to see.
 
-        While the leader is starting up, also add ``step`` to its progress log. Set the keyword argument ``serves`` to
-        True to mark the last step of the start-up.
+        ``step`` is a short progress message. It is recorded only until the leader is ready to serve.
         """
         self._leadership.note("" if self._serves else step, state=state)
+        # `serves` means that the elected leader has finished starting up. Later progress messages are not recorded.
         self._serves = self._serves or serves
         self._noted.set()
 

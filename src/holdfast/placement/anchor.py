@@ -177,9 +177,9 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Shrink a list of `size` hash buckets by dropping removed ones from its end. Go through `gone` in order of
-        # removal, and stop at the first that is not the last bucket. For example, `_used([4, 3, 0], 5)` drops 4 and 3,
-        # and returns the new size, 3.
+        # Compute the length of a list after removing the indexes in `gone`, in order. Removing the last slot shortens
+        # the list. Any other removal leaves a hole, and the list then stops shrinking. For example,
+        # `_used([4, 3, 0], 5)` is 3.
         for slot in gone:
             if slot != size - 1:
                 break

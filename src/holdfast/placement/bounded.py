@@ -52,14 +52,14 @@ class BoundedLoads:
         self._table: Table | None = None
         # The largest fraction of all keys that each server may hold, by server name.
         self._bounds: dict[str, Fraction] = {}
-        # Each server's limit is a percentage of all keys, so removing keys lowers the limits. They only need rechecking
-        # once the total number of keys is down to this threshold.
-        self._overload_threshold = -1
+        # A server's share of all keys grows when keys are removed from other servers. Once the total number of keys
+        # falls to this value, check whether any share has become too large.
+        self._rebalance_at_or_below = -1
 
     @property
     def placement(self) -> Placement:
-        """The underlying `HashRing`, or similar object. It holds the list of servers, and decides
-        which ones each key prefers.
+        """The `HashRing`, or similar object, that was passed to the constructor. It lists the servers, and gives the
+        order in which to try them for each key.
         """
         return self._placement
 
@@ -122,10 +122,11 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Remove ``key`` from the server that it was assigned to. Return any other keys that must move as a result.
+        """Remove ``key`` from its server, and rebalance the remaining keys over the servers.
+        Return the keys that moved.
 
-        Each server's limit is a percentage of all keys. Removing a key lowers the limits, so a full
-        server may have to give up keys.
+        With fewer keys in total, each server's fair share is smaller. A server that is now too far
+        above its share gives up keys.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -136,7 +137,7 @@ class BoundedLoads:
                 )
             self._take(raw)
             placement = self._current()
-            return self._settled(placement) if len(placement) and len(self) <= self._overload_threshold else {}
+            return self._settled(placement) if len(placement) and len(self) <= self._rebalance_at_or_below else {}
 
     def settle(self) -> Moves:
         """Rebalance the keys after servers were added or removed. Return the keys that moved, each
@@ -169,7 +170,7 @@ class BoundedLoads:
         for raw in _ranked(moving):
             key, old = moving[raw]
             moved[key] = old, self._put(raw, key, placement, count)
-        self._overload_threshold = max((self._threshold_for(name) for name in self._keys_on), default=-1)
+        self._rebalance_at_or_below = max((self._threshold_for(name) for name in self._keys_on), default=-1)
         return moved
 
     def _put(self, raw: bytes, key: Key, placement: Placement, count: int) -> str:
@@ -178,7 +179,7 @@ class BoundedLoads:
         name = next(name for name in order if len(on.get(name, ())) < math.ceil(count * bounds[name]))
         on.setdefault(name, {})[raw] = None
         self._node_of[raw] = key, name
-        self._overload_threshold = max(self._overload_threshold, self._threshold_for(name))
+        self._rebalance_at_or_below = max(self._rebalance_at_or_below, self._threshold_for(name))
         return name
 
     def _take(self, raw: bytes) -> None:
@@ -195,9 +196,9 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The servers have changed, so one may now have too many keys. The overload check runs when
-            # `key count <= threshold`, so this value forces it to run.
-            self._overload_threshold = sys.maxsize
+            # The set of servers has changed, so the keys may be spread unevenly. Make sure that they get
+            # rebalanced, whatever their number.
+            self._rebalance_at_or_below = sys.maxsize
         return placement
 
     def _bounds_of(self, placement: Placement) -> dict[str, Fraction]:

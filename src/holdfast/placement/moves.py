@@ -127,9 +127,6 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
     """Return a `Move` for each node that needs a copy of a key, when the key's replicas change from the nodes ``old``
     to the nodes ``new``. ``zones`` maps nodes to their availability zones.
     """
-    # Decide where each new replica of a key is copied from. Prefer a server that keeps its replica, ideally in
-    # the destination's zone. Otherwise use a server that is losing its replica. It must not delete the key
-    # until all copies are made.
     came = [name for name in new if name not in old]
     if not came:
         return ()
@@ -138,6 +135,8 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
     drops: list[str | None] = [*[None] * (len(came) - len(left)), *left]
     moves: list[Move] = []
     for target, drop in zip(came, drops, strict=True):
+        # When rebalancing, it is best to copy a key from a server that will still store it afterwards (`stay`). Any
+        # other source would have to put off deleting the key until all copies are made.
         sources = stay or ([drop] if drop is not None else left)
         zone = zones.get(target)
         near = [name for name in sources if zones.get(name) == zone] if zone is not None else []

@@ -197,10 +197,11 @@ def _rings(canvas: Canvas, plan: Plan, paints: Mapping[str, str], top: float) ->
 
 
 def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None]]:
+    # This function splits a hash ring into arcs, for a picture of which keys a rebalancing moves. It yields where each
+    # arc ends, together with `(old server, new server)`, or None if the keys there do not move.
     end = -1
     for step in steps:
         if isinstance(step, RangeStep) and step.first > end:
-            # With replication, the same range of hashes may be copied to several servers. Yield each range only once.
             if step.first > end + 1:
                 yield step.first - 1, None
             yield step.last, (loser(step), step.target)
@@ -227,6 +228,8 @@ def _spans(arcs: Iterable[tuple[int, Owner]]) -> dict[Owner, list[Span]]:
 
 
 def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
+    # This function simplifies a hash ring for drawing, by turning its many tiny arcs into `SLICES` equal slices. Each
+    # slice gets one owner. Rounding errors carry over to the next slice, so each owner keeps about its true share.
     owed: Counter[Owner] = Counter()
     index = start = 0
     for number in range(1, SLICES + 1):
@@ -237,8 +240,6 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
             owed[owner] += min(last, end) - start + 1
             start = min(last, end) + 1
             index += last <= end
-        # A picture of the hash ring has a fixed number of slices, each in one server's colour. `owed` is each server's
-        # share that is not drawn yet. Carrying it over lets many tiny ranges add up to a visible slice.
         owner = max(owed, key=owed.__getitem__)
         owed[owner] -= size
         yield end, owner

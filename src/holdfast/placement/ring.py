@@ -91,8 +91,8 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # No options need to go into the checksum of a hash ring's configuration. The only option, `points`, sets each
-        # server's number of virtual nodes, and the checksum already covers those numbers.
+        # This lists the options that two hash rings must share to count as identical. The option `points` is not
+        # needed: it only sets the number of virtual nodes per server, and those numbers are compared anyway.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:

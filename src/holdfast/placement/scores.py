@@ -36,9 +36,9 @@ LINES = 10
 Within an interval, the logarithm is interpolated linearly. The result is at most 2e-7 too low.
 """
 _MASK = (1 << 64) - 1
-# The number of fraction bits used to interpolate between two entries of the log2 lookup table. It is limited to keep
-# the arithmetic within 64 bits.
-_REST = BITS - LINES - 11
+# This module computes logarithms by interpolating in a lookup table. The precision below works out to 26 bits, the most
+# that cannot overflow a 64-bit multiplication.
+_INTERPOLATION_BITS = BITS - LINES - 11
 
 
 @cache
@@ -68,8 +68,8 @@ def minus_log2(value: int) -> int:
     zeros = 64 - value.bit_length()
     value <<= zeros
     line = value >> 63 - LINES & (1 << LINES) - 1
-    rest = value >> 63 - LINES - _REST & (1 << _REST) - 1
-    return ((zeros + 1) << BITS) - table[line] - ((table[line + 1] - table[line]) * rest >> _REST)
+    rest = value >> 63 - LINES - _INTERPOLATION_BITS & (1 << _INTERPOLATION_BITS) - 1
+    return ((zeros + 1) << BITS) - table[line] - ((table[line + 1] - table[line]) * rest >> _INTERPOLATION_BITS)
 
 
 class Scores:

@@ -85,11 +85,11 @@ class RunLock:
         self._client = client
         self._tell = tell
         self._is_alone = holders == 1
-        # Every command first takes the mutex "lock:NAME", the same lock that `Client.lock` returns. It supplies the
-        # fencing token. A command that must run alone keeps the mutex until it ends.
+        # This readers-writer lock is built from a mutex and a semaphore. The mutex is the ordinary lock
+        # `client.lock(name)`. Writers keep it, while readers hold it only for a moment.
         self._lock = lock_options.mutex(engine, name, {"ttl_s": ttl_s, "payload": b"" if self._is_alone else JOINING})
-        # Commands that may run side by side acquire the semaphore "shared:NAME", and then release the mutex. A command
-        # that must run alone waits until this semaphore has no holders.
+        # Each reader of this readers-writer lock holds some permits of a semaphore. A writer waits for the readers to
+        # finish by asking for all the permits.
         self._share: LockSpec | None = None
         if engine.weighted:
             whole = lock_options.writer(engine, name, {"ttl_s": ttl_s})
@@ -117,8 +117,8 @@ class RunLock:
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # Others hold the lock and our timeout has expired, so fail right away. Even a brief attempt to acquire it
-            # could make another process's non-blocking attempt fail.
+            # Readers hold this lock and the caller cannot wait, so it cannot get write access. Do not even try, because
+            # a writer's attempt briefly blocks new readers.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -131,11 +131,10 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire this lock in shared mode, like a reader of a readers-writer lock, by the deadline ``until``. Return
+        """Acquire the read side of this readers-writer lock by the deadline ``until``. Return
         the lease and fencing token.
 
-        A second, exclusive lease keeps writers out during this call. If that lease expires too soon, undo the
-        acquisition and return None.
+        Return None if a writer may have slipped in at the same time. The caller should then try again.
         """
         assert self._share is not None
         lease = self._take(self._lock, until)
@@ -180,15 +179,14 @@ class RunLock:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # Check by process ID that the lock's holder is really an ancestor of this process. Inherited environment
-        # variables are no proof, because another command (`holdfast lead`) can set the same ones.
+        # A matching HOLDFAST_TOKEN could be a coincidence, because leader elections set that variable too. Only the
+        # process ID can prove that the lock was taken by an ancestor of this process.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _is_busy_only_briefly(self) -> bool:
-        """Return whether a reader would have to wait only a moment for this readers-writer lock.
+        """Return whether this readers-writer lock is busy only because other readers are in the middle of acquiring it.
 
-        Readers enter one at a time, so they can briefly delay each other. The wait is longer if there is a writer, or
-        if the limit on readers is already keeping one waiting.
+        Return False if a writer holds or wants the lock, or if a reader is waiting for a free slot.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

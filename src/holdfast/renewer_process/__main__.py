@@ -49,8 +49,8 @@ class SharedLease(NamedTuple):
 
     @property
     def due(self) -> float:
-        """The time at which the lock holder counts as late in renewing this lease. From then on, holdfast's helper
-        process renews the lease for it.
+        """The time at which to renew this lease on behalf of the process that holds it, unless
+        that process renews it first.
         """
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 

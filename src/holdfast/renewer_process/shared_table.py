@@ -131,9 +131,10 @@ class SharedTable:
         self._write(_start_of(row), b"")
 
     def renewed_until(self, row: int, number: int) -> float:
-        """Return a lease's new expiry time if a background process has renewed it, or else 0.
+        """Look up when a lease expires, according to the helper process that renews leases. Return 0 if the
+        helper has never renewed it.
 
-        ``row`` is the lease's row in this shared-memory table, and ``number`` is the lease's serial number.
+        ``row`` is the lease's position in the table. Rows are reused, so ``number`` identifies the lease itself.
         """
         text = self._read(_start_of(row) + LEASE_BYTES, ROW_BYTES - LEASE_BYTES)
         renewed, deadline = _RENEWAL.unpack(text) if text else (0, 0.0)

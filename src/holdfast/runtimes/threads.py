@@ -153,10 +153,8 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """A marker class for holdfast's own background threads.
-
-    An application thread that waits for a lock may be borrowed to receive the server's messages for all threads.
-    Background threads are never borrowed.
+    """A thread started by holdfast. It behaves like any `Thread`, but its type lets holdfast tell it apart from
+    the application's threads.
     """
 
 

@@ -97,11 +97,10 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the per-partition locks that a search for the name ``prefix`` has missed. ``fleet`` is
-    the list of search results.
+    """Yield the locks that belong in a status listing, although their names do not match its filter ``prefix``.
 
-    For example, a search for "partitions:jobs" finds a partitioned workload. Its locks have a different prefix, as in
-    "partition:jobs/0", so they must be added separately.
+    The argument ``fleet`` has the entries that did match. An entry may be a job that is split into partitions, with one
+    lock each. Those are the locks to add.
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

@@ -26,13 +26,12 @@ class MemberStatus:
 class LeaseLengths:
     """Estimates the TTLs of other clients' leases, since servers report only how much time a lease has left.
 
-    The estimate is the longest remaining time ever seen for the lease. Before a renewal has been seen, that may be too
-    low. It is then raised to match the other leases in the same cluster, which probably have the same TTL.
+    Just after a renewal, a lease has its whole TTL left. So the highest value seen is a good estimate.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:
-        # True if renewals can be detected by polling the server, because a lease's remaining
-        # time jumps up after each one.
+        # Whether the lock server reports a real countdown for each lease, one that restarts when the lease is
+        # renewed. Not all servers do.
         self._shows_renewals = shows_renewals
         # Maps each lease's id to two remaining times: the longest seen so far, and the latest.
         self._seen: dict[str, tuple[float, float]] = {}
@@ -59,6 +58,8 @@ class LeaseLengths:
         longest, _ = self._seen[claim.id]
         if not self._shows_renewals:
             return claim.remaining_s
+        # It is easy to underestimate a lease's TTL before seeing it renewed. Other clients probably use the same TTL,
+        # so also consider `beside_s`, the most time left on any of their leases.
         return longest if claim.id in self._renewed else max(longest, beside_s)
 
     def keep(self, ids: set[str]) -> None:

@@ -121,13 +121,13 @@ async def gather(
     patience_s: float | None = None,
     most: int | None = None,
 ) -> Overview:
-    """Fetch a status report on the server's locks, leader elections, process groups and partitioned workloads.
+    """Fetch a status report on the locks, leader elections and groups whose names start with ``prefix``.
 
-    - ``prefix`` filters by name. Both "night" and "election:night" match "election:nightly". Give the full name to
-      include an election or workload even if no process is using it.
-    - ``lengths`` estimates lease TTLs, to spot late renewals. Reuse it across calls for better estimates.
-    - ``patience_s`` is the timeout of each request, by default the client's own. Exceeding it raises `Unavailable`.
-    - ``most`` limits the number of locks. Those with the most waiters are kept.
+    ``most`` limits the number of locks, keeping those with the most waiters. ``patience_s`` overrides
+    the timeout of each request.
+
+    When polling, pass the same ``lengths`` object every time. It remembers earlier results, which helps
+    to spot late lease renewals.
     """
     return await look_at(session, await find(session, prefix, most, patience_s), prefix, lengths, patience_s)
 
@@ -139,11 +139,11 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Fetch a status report on a list of locks and leader elections. ``found`` is that list, as `find` returned
-    it for the name ``prefix``.
+    """Fetch a status report on the locks and leader elections in ``found``. ``prefix`` is the name filter that was used
+    to find them. ``patience_s`` is the timeout of each request.
 
-    ``lengths`` estimates lease TTLs, to spot late renewals. Reuse it across calls for better estimates. ``patience_s``
-    is the timeout of each request.
+    When polling, pass the same ``lengths`` object every time. It remembers earlier results, which helps
+    to spot late lease renewals.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)

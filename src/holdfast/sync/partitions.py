@@ -201,9 +201,8 @@ class PartitionLease(Lease):
         self._share.report_load(self.partition, self._claim_state, load)
 
     def _open(self) -> cells.CellOpening:
-        """Return a handle for writing this worker's checkpoints to the server.
-
-        The first call opens the stored checkpoint for writing. Later calls return the same handle.
+        """Open the record on the server in which a worker saves its progress, and return a handle to it.
+        Later calls reuse the handle.
         """
         self._session.refuse_fork()
         if self._opened is None:

@@ -51,18 +51,17 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # This SIGTERM handler is being destroyed, so the program has replaced it with its own. Arrange to reinstall it
-        # when the program removes that replacement.
+        # Python destroys this object when the application installs a different SIGTERM handler. Keep track of that new
+        # handler, so that holdfast can handle SIGTERM again once it is gone.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Install a SIGTERM handler that releases locks. If a client's ``session`` is given, add its locks to those
-    that the handler releases.
+    """Arrange for the locks held by ``session`` to be released if this process gets SIGTERM. Without a session, only
+    install the signal handler.
 
-    Only the main thread can install a handler, so clients also call this early, before they have a session.
-
-    Do nothing if the lock engine detects dead processes by itself.
+    Only a call from the main thread can install the handler. Do nothing if the lock engine
+    detects dead processes by itself.
     """
     if engine.scope != "fleet":
         return
@@ -91,16 +90,16 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Arrange to install holdfast's SIGTERM handler once the program has removed its own ``handler``.
+    """Register a callback for when the application stops using ``handler`` for SIGTERM. The callback installs
+    holdfast's handler, which releases locks.
 
-    For example, uvicorn removes its handler during shutdown, and then kills itself with SIGTERM. Holdfast needs to
-    release its locks at that point.
+    For example, uvicorn removes its handler at shutdown, and then kills itself with SIGTERM.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
-        # Python has no hook for the removal of a signal handler, so use its garbage collection as the cue to install
-        # holdfast's own. Some built-ins allow no weak references (TypeError), but those are never collected anyway.
-        with contextlib.suppress(TypeError):
+        # Python does not announce that a signal handler was removed. But a removed handler is usually
+        # garbage-collected, and a weak reference can detect that.
+        with contextlib.suppress(TypeError):  # some built-in callables do not support weak references
             _followed = weakref.ref(handler, _install)
 
 

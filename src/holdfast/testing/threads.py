@@ -140,10 +140,11 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Return a context manager for joining a worker thread in a test that runs on a simulated clock.
+        """Return a context manager that lets a test's simulated clock advance while the caller is
+        blocked in ``thread.join()``.
 
-        The worker must call ``begin_wait()`` on the yielded object when it starts, and ``post()`` when it ends. In
-        between, the joining thread counts as idle, so simulated time can advance.
+        It yields an object for the thread to report its progress on. The thread must call ``begin_wait()`` on it when
+        starting, and ``post()`` when done.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))

@@ -158,8 +158,8 @@ class HeartbeatHistory:
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # We saw no renewal, so the lease's expiry time has not changed. Keep our earliest estimate of that time,
-            # because network delay only ever makes an estimate too late.
+            # The monitored process has not renewed its lease, so `end` and `renewed_until` estimate the same expiry
+            # time. Network delay inflates such estimates, so keep the smaller one.
             self.renewed_until = min(self.renewed_until, end)
 
     @property

@@ -29,10 +29,10 @@ log = get_logger("holdfast.group")
 
 
 def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
-    """Return the description of the lock that represents the group of processes called ``name``. Any number of
-    processes can hold that lock, and its holders are the group's members.
+    """Return the identifier for the group of processes called ``name``. Raises `Unsupported` if the
+    server does not support groups.
 
-    Raises `Unsupported` if the lock engine that ``engine`` describes does not support groups.
+    A group is implemented as a shared lock, which all its members hold at once.
     """
     if not engine.groups:
         raise Unsupported(
@@ -58,8 +58,8 @@ async def join(session: Session, claim_state: ClaimState) -> None:
     """Join a group of processes, and wait for the server's confirmation."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # Joining a group never has to wait. So if we were not admitted, our lease expired before the
-            # server's reply arrived. Try again.
+            # The server grants every new group member a lease at once. We get here only if that lease expired before
+            # the reply reached us, so join again.
             pass
         session.mark_held(claim_state)
     except BaseException:
@@ -99,9 +99,8 @@ class HealthCheck:
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # Lease renewals serve as heartbeats, but not every engine has them. For example, ZooKeeper keeps
-        # all of a client's leases alive through one session. On such engines, `ttl_s` is the session
-        # timeout; elsewhere it is None.
+        # To detect failed processes, we treat their lease renewals as heartbeats. Servers such as ZooKeeper have no
+        # renewals to observe, because leases there last as long as the session. Only those servers set `ttl_s`.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)

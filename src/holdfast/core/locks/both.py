@@ -36,14 +36,14 @@ async def release_unused(lease: LeaseBase) -> None:
 
     This is the cleanup after a failed attempt to acquire two locks together.
     """
-    # Try once to release the lock, and spend 0.0 seconds on retries. If that attempt fails, the client
-    # retries in the background.
+    # Release the lock without waiting for retries, hence the timeout of 0.0. If the first attempt fails, a
+    # background task takes over.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # This lock has `sticky=True`, so the client keeps its lease for reuse. `release()` then normally returns at
-        # once, without contacting the server.
+        # This lock caches its lease (`sticky=True`), so releasing it is normally a local
+        # operation and needs no timeout.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -75,9 +75,7 @@ class ForeignLease(Protocol):
         ...
 
     async def undo(self) -> None:
-        """Release this lock as cleanup, after an attempt to acquire it together with a holdfast lock has
-        failed or been interrupted.
-        """
+        """Release the wrapped third-party lock, to roll back an acquisition that failed or was interrupted partway."""
         ...
 
 
@@ -138,12 +136,11 @@ async def acquire(
                 lease = held.top(spec.key)
             await _undo(session, old, lease)
             raise
+        # We need two locks but do not have both, so release what we hold. A retry must take the locks in the usual
+        # order, or it could deadlock with another client.
         await _undo(session, old, lease)
         if lease is None:
             return None
-        # This loop needs two locks at once, but the lock `old` expired while we waited for the lock `new`.
-        # Another client may now hold `old` and be waiting for `new`. We have released both to avoid a
-        # deadlock, and now try again.
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
@@ -157,11 +154,10 @@ def last(session: Session, spec: LockSpec) -> PairedLease | None:
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Record that the current thread or task no longer holds a ``Both(old, new)`` pair of locks. Return the pair,
+    """Stop tracking a pair of locks that the current thread or task acquired together. Return the pair,
     which the caller must release.
 
-    ``spec`` identifies the lock ``new``. ``block`` is ``x`` at the end of ``with x:``, and None for a call of
-    ``release()``. Raises `Misuse` if the pair is not held.
+    Raises `Misuse` if the pair is not held.
     """
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]

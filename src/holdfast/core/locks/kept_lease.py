@@ -165,10 +165,10 @@ class KeptLease:
             user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Decide whether to give up a lock that the client has kept holding between uses. ``claim_state`` is its lease.
+        """Return whether a cached lock lease should now be given back to the server. If so, drop it from the cache; the
+        caller must then release it.
 
-        Return False if the lock is in use, or if its scheduled release time has not come. Otherwise forget the lease
-        and return True; the caller must then release it on the server.
+        Return False while the lock is in use, and before its scheduled release time.
         """
         with self._session.mutex:
             claim_state.release_at = NEVER_S
@@ -194,19 +194,17 @@ class KeptLease:
     # it on the server in between.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
-        """Handle a thread's or task's release of a lock whose lease the client caches for reuse. ``use`` identifies the
-        acquisition that is ending.
+        """Release a lock locally, and try to keep its lease so that the next ``acquire()`` needs no round trip.
 
-        Return None if the lease stays cached. Return the lease if the caller must release it on the server, for example
-        because another client is waiting.
+        If the lease cannot be kept, return it for the caller to release on the server. Otherwise return None.
         """
         with self._session.mutex:
             claim_state = use.claim_state
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # The lease cannot be kept for reuse: it has ended, or is no longer this caller's. Return it, so that
-                # the caller goes through a normal release. That step raises `LeaseLost` if the lease was lost.
+                # This thread or task no longer holds the lock. Have the caller go through a normal release anyway,
+                # because that step raises `LeaseLost` if the lock was lost.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -215,8 +213,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # Stop tracing events for the acquisition that is ending; `life` is its tracer. Do this first, because the
-            # next line may give the same lease to another thread or task.
+            # Several threads or tasks use this lease in turn. Detach the current one's event tracer (`life`) before
+            # passing the lease to the next.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -227,16 +225,16 @@ class KeptLease:
         return None
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
-        """Cancel one thread's or task's attempt to acquire the lock. ``use`` identifies the attempt.
+        """Clean up after a lock's ``acquire()`` call has failed or been cancelled. ``use``
+        holds the state of that call.
 
-        The server may already have queued or granted its lock request. Return that request if the caller must
-        withdraw it, and None otherwise.
+        Return a leftover lock request for the caller to withdraw from the server, or None if nothing needs withdrawing.
         """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # The cancelled `acquire()` call may have been in the middle of renewing or releasing a lease. It has
-                # then moved that lease from `self.claim_state` to `use.claim_state`, so look there too.
+                # We are cleaning up after an interrupted `acquire()` call. That call may have taken the lease out of
+                # the cache (`self.claim_state`), so also look in the call's own state (`use`).
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -270,17 +268,16 @@ class KeptLease:
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
-            # No thread or task needs the lock now, but we keep its lease for reuse until another client asks for the
-            # lock. Some engines report waiting clients only when a lease is renewed, so renew it now.
+            # We hold on to this idle lock until we hear that another client wants it. Some servers send that news only
+            # after we renew the lease, so renew it now.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Schedule a background release of the lease ``claim_state``, so that a waiting client gets the lock.
+        """Schedule a cached lease to be released in the background, so that other clients can get the lock.
 
-        This client has kept the lease between uses to save round trips. The release is skipped if the lock is
-        in use again when it is due.
+        The release is skipped if this client is using the lock again by then.
         """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

@@ -22,8 +22,8 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
-    # Callers must put the returned object into a `Lease` before they contact the server. If Ctrl-C then interrupts
-    # them, the `Lease` is garbage-collected, and that releases the lock.
+    # Ctrl-C can interrupt `acquire()` just after the server has granted the lock. To avoid leaking the lock, callers
+    # must first wrap this object in a `Lease`, whose finalizer releases it.
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
@@ -70,12 +70,10 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Record that the current thread or task is releasing the lock ``spec`` once. Nothing is sent to the server.
+    """Record that the current thread or task has finished with the lock ``spec``. Raises `Misuse` if
+    it does not hold the lock.
 
-    ``block`` is ``x`` at the end of ``with x:``, and None for a call of ``release()``. Raises
-    `Misuse` if the lock is not held.
-
-    Return ``(lease, must_release)``. The flag is False if, for example, an outer block still holds a reentrant lock.
+    Return the lock's lease, and whether the caller must now release it on the server.
     """
     try:
         return session.held_leases.pop(spec.key, block)
@@ -98,8 +96,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # The caller is about to wait for a lock that it already holds. Allow that if its lease will expire by itself,
-    # because the wait then ends. That is so if renewal is off, or a maximum hold time is set.
+    # Acquiring the same lock twice normally deadlocks. Allow it if the first lease will expire by itself, for example
+    # because renewal is turned off.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -155,10 +153,10 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
 
 
 def hand_out(lease: L) -> L:
-    """Turn off the automatic release of ``lease`` on garbage collection, and return the lease.
+    """Disable the finalizer that releases a lock when its ``lease`` is garbage-collected, and return ``lease``.
 
-    That automatic release only guards against an interrupted ``acquire()``. Once the application has the lock, it stays
-    held even if the lease object is discarded.
+    Call this once ``acquire()`` has succeeded. The application can then discard the lease
+    object and still hold the lock.
     """
     # `handle` is a weak reference to `lease`, with a callback that releases the lock when `lease` is garbage-collected.
     # Discarding the reference cancels that callback.
@@ -303,8 +301,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     try:
         status = await session.renew_one(claim_state)
     except BaseException:
-        # The request failed, so this process keeps the lease and still needs the server's notifications about it.
-        # Restore `inbox`, the address for those notifications. The next renewal sends it to the server.
+        # We failed to transfer this lease to another process, so it stays ours. Subscribe to notifications about it
+        # again; that takes effect at the next renewal.
         claim_state.claim = claim_state.claim._replace(inbox=inbox)
         if session.renewer.helper is not None:
             session.renewer.helper.add(claim_state)

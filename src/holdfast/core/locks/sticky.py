@@ -64,12 +64,10 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire the lock ``spec``, and store its lease in ``use``.
+        """Acquire a lock. To save a round trip, reuse the lease from this client's previous acquisition if possible.
 
-        First wait until no other thread or task of this client is using the lock. Then take the client's cached lease
-        if it is usable, or get a new one from the server.
-
-        Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
+        Threads or tasks of the same client take turns. The lease is stored in the output argument ``use``. Raises
+        `AcquireTimeout`, `Unavailable` or `Misuse`.
         """
         check_timeout(timeout_s)
         deadline = NEVER_S if timeout_s is None else self.now() + timeout_s

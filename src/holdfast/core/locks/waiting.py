@@ -63,9 +63,8 @@ class Queue:
             # If the client was not yet listening for notifications when it joined the queue, it may have missed "lock
             # granted". Ask the server for the current status.
             status = await session.renew_one(claim_state, deadline)
-        # Normally we trust a "lock granted" notification without checking with the server. But if a request went
-        # unanswered (`unknown`), its retry may have queued us a second time. The notification could then be about our
-        # first, expired place in the queue.
+        # A "lock granted" notification is reliable only if we sent our lock request just once. After a retry, it could
+        # refer to an earlier attempt whose lease has since expired.
         trusts = not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:

@@ -80,9 +80,6 @@ class Assigner(PartitionObserver):
     joins or leaves the group.
     """
 
-    # Every worker process runs an `Assigner`, but they do not all act at once. The worker that joined first reassigns
-    # the work. The others are backups, and act after a delay if it has not done so.
-
     def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox) -> None:
         super().__init__(session, group, mailbox)
         engine = session.engine.capabilities
@@ -107,8 +104,8 @@ class Assigner(PartitionObserver):
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # Next, we would compute when a departed worker's grace period ends and its work must be reassigned. That
-            # needs the latest list of workers, and our copy is outdated. So schedule nothing.
+            # Our cached list of workers is outdated, so we cannot tell when their work will need
+            # reassigning. Schedule nothing for now.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
@@ -194,12 +191,12 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
-        """Save ``assignment``, which maps shards of work to worker processes, on the server. ``opening`` is
-        the handle to write through.
+        """Save ``assignment``, the table of which worker process does which work, on the server.
 
-        If there are many workers, also save a separate list of shards for each, so that it need not read the whole
-        mapping. Return True in that case.
+        Return whether a separate entry was also saved for each worker.
         """
+        # If there are many workers, also save each worker's task list under its own key. A worker then does not have
+        # to download everyone else's.
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
         await cells.put(self._session, opening, assignment.dump(), changes)
@@ -267,15 +264,13 @@ class Assigner(PartitionObserver):
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
     """Redistribute a workload among the worker processes that are running now, and return who gets which part.
 
-    This starts afresh: nothing is held back for workers that are restarting, and workers' earlier
-    refusals of parts are forgotten.
-
-    ``turnstile`` identifies the group of workers. The update is made under a lock, whose TTL is
-    at most ``ttl_s`` seconds.
+    ``turnstile`` identifies the group of workers. The update holds a lock with a TTL of at most ``ttl_s`` seconds.
     """
 
     def reset(known: Assignment) -> Assignment:
+        # Normally, a stopped worker has `grace_s` seconds to come back before its work goes to others. Skip that wait.
         here = tuple(worker._replace(grace_s=0.0) for worker in known.workers)
+        # Let every worker be given any part of the work again, even parts that it has declined before.
         return replace(known, workers=here, preferences=tuple(one._replace(declined=()) for one in known.preferences))
 
     return await _changed(session, turnstile, ttl_s, reset, "rebalance() was called")
@@ -289,14 +284,11 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Update a worker's `Preference`, such as how large a share of a workload it wants. Then redistribute the work, and
-    return who gets which part.
+    """Change one worker's settings, such as how much work it wants, and redistribute the work among all workers.
+    Return who gets which part.
 
-    ``change`` takes the old preference and returns the new one. It gets ``last`` if the
-    server has no preference stored.
-
-    ``turnstile`` identifies the group of workers. ``why`` is saved as the reason for the update. The update is made
-    under a lock, whose TTL is at most ``ttl_s`` seconds.
+    The function ``change`` maps the old settings to the new ones. If the server has no old
+    settings, ``last`` is used instead.
     """
 
     def preferring(known: Assignment) -> Assignment:

@@ -127,10 +127,9 @@ class Assignment:
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy of this object in which ``preference`` replaces one worker's previous preference.
+        """Return a copy of this table of workers with new settings for one worker, such as how much work it wants.
 
-        For example, a worker may ask for a smaller share of the work. That takes effect only when the
-        work is next redistributed.
+        The settings take effect when work is next redistributed.
         """
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))

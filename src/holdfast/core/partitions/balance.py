@@ -155,8 +155,8 @@ class _Fleet:
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin
         if owned and owned[-1][0] / weight * min(margin, NEARLY_ALONE) >= level:
-            # We want to take load off a busy worker, and nearly all of it comes from one partition, the last in
-            # `owned`. Consider moving only that one, since the others would hardly help.
+            # This worker owes nearly all its load to its largest chunk of work. Moving smaller chunks to other workers
+            # would hardly relieve it, so ignore them.
             owned = owned[-1:]
         for taker_level, taker in self._ranking:
             if not owned or owned[0][0] >= (limit - taker_level) * self._most_weight:

@@ -115,9 +115,8 @@ class PartitionCallbacks(Generic[L]):
 
         The application has finished when its callback returns, or when it asks its event stream for the next event.
         """
-        # The application asked to shut this worker down from inside its own `for` loop over `events()`. That loop
-        # is blocked until the shutdown ends, and the shutdown waits for all events to be handled. Mark them as
-        # handled, to avoid a deadlock.
+        # The thread or task that reads our event queue has called `leave()`, which blocks until all events are handled.
+        # Drain the queue on its behalf, to avoid a deadlock.
         if self._reader_left and self._stream is not None:
             while self._stream:
                 self._finished.append(self._stream.popleft()[0])
@@ -134,8 +133,8 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # Return when to check again whether a queued application callback can start. Only a limited number of callbacks
-        # may run at once. The oldest running one stops counting towards that limit after `SLOW_S` seconds.
+        # The application's callbacks run in a limited number of slots. Each keeps its slot for at most `SLOW_S`
+        # seconds. If a callback is queued, return the time by which a slot will be free.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -144,9 +143,8 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # A worker that shuts down waits for the application's `for` loop over `events()` to handle the remaining
-        # events. If the shutdown was called from inside that loop, waiting would deadlock. Detect that case by
-        # comparing the current thread or task with the loop's.
+        # Shutdown normally waits until the application has read all queued events. That would deadlock if the reading
+        # thread or task is the one calling us, so remember whether it is.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:

@@ -37,11 +37,10 @@ until all of them have saved.
 
 
 class LoadReporter:
-    """Helps to balance work among processes, by regularly saving this process's load figures on the server.
+    """Regularly reports this worker's load to the server, and triggers a rebalancing if some
+    workers stay busier than others.
 
-    The application supplies one figure per piece of work (partition). A lasting imbalance triggers a rebalancing.
-
-    The caller must call `check` at the time ``due_at``, and whenever the callback ``wake`` is invoked.
+    It has no timer of its own. Call `check` at the time ``due_at``, and after each ``wake`` callback.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, assigner: Assigner, wake: Callable[[], None]) -> None:
@@ -53,8 +52,8 @@ class LoadReporter:
         # The application's latest report of how busy each partition of the workload is. The key is our lease on the
         # partition, and the value is (partition number, load).
         self._reports: dict[ClaimState, tuple[int, float | None]] = {}
-        # Work is split into partitions, and each is owned through a lease. These are the leases for which we have told
-        # the server at least once how busy the partition is.
+        # When a worker takes a lease on new work, its first load report must always go to the server. This set holds
+        # the leases whose first report has been sent.
         self._stored: set[ClaimState] = set()
         self._uneven_checks = 0
 
@@ -72,8 +71,8 @@ class LoadReporter:
                 "clear the load that was reported earlier"
             )
         engine = self._session.engine.capabilities
-        # The server keeps the load figures for all pieces of work (partitions) in one record of limited size. Work out
-        # how many fit, leaving a quarter of the record for other data.
+        # A job is split into partitions, and the server stores the load of every partition in a single record. Check
+        # that they all fit, leaving a quarter of the record for other data.
         most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION
         if self._turnstile.capacity > most:
             raise Unsupported(
@@ -105,8 +104,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # Tell the server how busy our pieces of work are. For a piece that we have just taken over, do so even if the
-        # number looks unchanged: our cached copy of the server's number may be outdated.
+        # Upload this worker's load statistics only when needed. Work that we have just taken over always needs an
+        # upload, because we may not know what its previous owner reported.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)

@@ -87,10 +87,10 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Validate the settings of a group of worker processes, and return the `Turnstile` that identifies the group.
+    """Validate the settings for splitting the job ``name`` into ``count`` parts among worker processes. Return the
+    identifier for that group of workers.
 
-    The workers split the job ``name`` into ``count`` parts. Raises `Misuse` for invalid arguments, and `Unsupported` if
-    the lock engine lacks this feature.
+    Raises `Misuse` for invalid arguments, and `Unsupported` if the server cannot coordinate such a group.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
@@ -146,8 +146,8 @@ def check_weight(weight: int) -> None:
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # List the worker processes that are registered on the server. Skip those that are shutting down, which mark their
-    # entry with a nonzero `weight`.
+    # List only the active workers. In a worker's entry on the server, the field `weight` is reused as a flag: 0 means
+    # active, and 1 means shutting down.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
@@ -250,8 +250,8 @@ class Membership:
         """Announce that this process is leaving the group that shares a workload, so that its partitions are
         reassigned to other processes.
         """
-        # All registered workers must agree on how many parts their work is split into. So stay registered, marked as
-        # leaving, until we have stopped working. Otherwise a new worker could split the same work differently.
+        # Keep this worker registered, marked as leaving, until it has stopped working. As long as it is registered, the
+        # server rejects new workers that would split the same job into a different number of parts.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")

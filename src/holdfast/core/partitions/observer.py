@@ -75,9 +75,9 @@ class PartitionObserver:
         # How much work this process wants, and which pieces of work it refuses. The server stores this too, but forgets
         # it if the process's lease expires.
         self.preference = Preference("")
-        self.preference_is_missing = False  # True if the server has forgotten what work this process wants
-        # The version of the server's record from which we last copied `self.preference`. It keeps an outdated read
-        # from overwriting newer data.
+        self.preference_is_missing = False  # True if `self.preference` must be sent to the server again
+        # The version number of the cached `self.preference`. We ignore server replies with a lower
+        # version, because they are stale.
         self._preference_epoch = 0
         self._session = session
         self._group = group
@@ -106,7 +106,7 @@ class PartitionObserver:
         # is infinity (`NEVER_S`) while there is no such need.
         self._outdated_since = NEVER_S
         self._noticed = 0.0
-        # True if none of the worker processes that were last assigned work is still running.
+        # True while no running worker process has been given a share of the job.
         self._has_no_live_owner = True
         self._away_since: dict[str, float] = {}
         self._ends: dict[str, float] = {}
@@ -222,9 +222,8 @@ class PartitionObserver:
         is_new = assignment.epoch != self._epoch
         self._note_read(assignment.epoch, len(members))
         if is_new and self._rank >= intervals.SENIORS and any(worker.id == self.member_id for worker in members):
-            # The process that redistributed the work also saved a list of all running workers. Use that list to save
-            # a query. The oldest `SENIORS` workers skip this shortcut, because they are first in line to
-            # redistribute the work next time.
+            # The server's reply already lists the running workers, so skip the separate query for them. The oldest few
+            # workers (`SENIORS`) still make that query, because they must react first when a worker joins or leaves.
             self._set_members(members)
             self._note_answered()
         self.known, self.share = assignment, frozenset(assignment.of(self.member_id))
@@ -232,10 +231,9 @@ class PartitionObserver:
         self._away_since = {worker.name: self._away_since.get(worker.name, now) for worker in assignment.away()}
 
     def remember_preference(self, assignment: Assignment) -> None:
-        """Back up this worker process's settings for how much work it wants and which pieces it refuses.
+        """Cache this worker's settings, such as how much work it wants, from the server's reply ``assignment``.
 
-        The backup is needed if the server later loses them. It is taken from ``assignment``, the server's table of
-        workers, provided that the table lists this process.
+        If the server later loses the settings, they are restored from the cached copy.
         """
         if not any(worker.id == self.member_id for worker in assignment.workers):
             return
@@ -256,8 +254,8 @@ class PartitionObserver:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # A rank past the end of the list of workers means that this process is not listed yet. Treat it as a newly
-            # joined worker, so that it is given some work.
+            # `rank` is our index in the server's list of workers. It is past the end, so we are not listed yet.
+            # Simulate a "worker joined" notification, so that the work is redistributed and we get some.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S

@@ -39,16 +39,16 @@ class PreferenceWriter:
         # The application can refuse to work on a partition of the shared workload for a while. This maps each refused
         # partition to the time at which the refusal ends.
         self._accept_at: dict[int, float] = {}
-        # The pieces of work (partitions) that this process is refusing, while the server has
-        # yet to confirm the refusal.
+        # A worker can ask the server not to give it certain partitions of a job. This set holds the partition numbers
+        # for which such a request is in flight.
         self._declining: set[int] = set()
 
     @property
     def due_at(self) -> float:
-        """The time at which this worker process must next tell the server which work it accepts.
+        """The next time at which this worker must update its settings on the server, for example because a
+        temporary setting expires.
 
-        A worker can refuse a piece of work for a limited time, so an update is due when that time is up. Returns 0,
-        meaning at once, if the server has lost the worker's settings.
+        The value is 0, meaning now, if the server has lost the settings.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
@@ -72,16 +72,15 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # Make sure that the timer for accepting this piece of work again is still set. A very short timer can fire
-            # and be deleted while we wait for the server. Without it, we would refuse the work for ever.
+            # Store the expiry time again, in case a background task removed it during the request above. Without an
+            # expiry time, a temporary refusal of work would last for ever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Refuse a piece of work (``partition``) for `RELEASED_S` seconds, because the
-        application has just released it.
+        """Keep a worker from getting the same work back right after giving it up.
 
-        Without this pause, the process would take the same work back at once. Do nothing if
-        the work is already refused.
+        Ban the worker from that part of the job, ``partition``, for `RELEASED_S` seconds. Do
+        nothing if it is already banned.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
@@ -102,8 +101,8 @@ class PreferenceWriter:
             await self._write(
                 lambda preference: preference, "sent its partition preferences again, because the server had lost them"
             )
-            # Mark this worker's settings as saved, without checking that the server kept them. If two workers share a
-            # name, the server keeps the settings of only one. A check would make the other retry for ever.
+            # Do not verify the write above. If a user gives two workers the same name, the server keeps the data of
+            # only one. The other would then retry for ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
@@ -118,8 +117,8 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # We had refused this piece of work for a limited time, and that time is up. It was checked again
-                    # just above, because the application may have extended the refusal meanwhile.
+                    # Delete only entries that are still expired. The application may have set a new, later deadline
+                    # while we were waiting for the server.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:

@@ -291,14 +291,14 @@ class ShareBase(Generic[L]):
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
-        # A "lock granted" notification can be outdated if it came late, or if we had to resend our lock request. When
-        # in doubt, renew the lease: the server's reply shows whether we hold the lock.
+        # By the time we handle a "lock granted" notification, the lease may already have expired. When in doubt, check
+        # with the server by renewing the lease.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # We could not ask the server whether we got the lock. Normally we keep waiting for a notification. But
-                # none will come if our lock request is no longer tracked, so cancel the request in that case.
+                # The client delivers notifications only for the lock requests in `claim_states`. If ours is missing
+                # there, we would wait for ever, so withdraw it.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -426,6 +426,5 @@ class ShareBase(Generic[L]):
         """Wait until this process is given a partition of the shared workload, or must give one up. Return that event,
         or None if the deadline ``until`` passes first.
         """
-        # By asking for a new event, the application confirms that it has handled the last one. For example, after a
-        # "stop this work" event, the work can now pass to another process.
+        # As in a message queue, reading the next event also acknowledges the previous one.
         return await self._callbacks.read(until)

@@ -46,18 +46,17 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start timing a rebalancing of work among processes. It ends when every piece of work in ``moved``
-        has reached its new owner.
+        """Start measuring how long it takes to move partitions of a workload between worker processes.
 
-        ``assignment`` names the new owners. ``opening`` grants write access for saving the finish time on the server.
-        ``has_shares`` says whether the server also keeps a list of work per process.
+        ``moved`` lists the partitions, and ``assignment`` names their new owners. The other arguments are needed
+        only to save the measurement.
         """
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Stop timing the current rebalancing of work among processes, without recording a result."""
+        """Cancel this stopwatch, which measures how long worker processes take to hand work over to each other."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:
@@ -82,8 +81,8 @@ class TransferTracker:
         step = ChangeStep("every partition is with its owner", self._session.runtime.wall())
         updated = assignment.with_history([*rest, last._replace(steps=(*last.steps, step))])
         with contextlib.suppress(StaleToken):
-            # Add the rebalancing's finish time to its history on the server. The write carries a fencing token, so it
-            # fails with `StaleToken` rather than overwrite another process's newer data.
+            # Save the updated record of which worker owns which partition. If another process has written a newer
+            # record, our write raises `StaleToken` and changes nothing.
             changes = [stored_shares.head(updated, opening.version + 1)] if self._has_shares else []
             await cells.put(self._session, opening, updated.dump(), changes)
 

@@ -51,7 +51,7 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """Whether these worker preferences are all at their defaults: no ``weight`` is set, and no work is declined."""
+        """True if a worker process has stated no preference about how much work, or which work, it is given."""
         return self.weight is None and not self.declined
 
     def declining(self, partition: int) -> Preference:

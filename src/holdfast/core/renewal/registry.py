@@ -180,8 +180,8 @@ class ClaimRegistry(ABC):
         # Does nothing if it was released or lost before.
         if not self.remove(claim_state):
             return
-        # If the lock was held, report it as lost. Otherwise wake the thread that waits for it. That thread may be
-        # setting `admitted` right now, but it checks for the removal above afterwards, so it cannot miss the loss.
+        # Another thread may mark the lock as held just after we check `admitted`. This race is harmless, because that
+        # thread then checks for itself whether the lock was lost.
         if claim_state.admitted:
             self.end_as_lost(claim_state, why)
         else:

@@ -185,8 +185,8 @@ class Renewer(ClaimRegistry):
 
     async def _renew_all(self, due: list[ClaimState], until: float) -> bool:
         sent = self.runtime.now()
-        # Take a snapshot of the lock requests that we are renewing. While we wait for the reply, another thread may
-        # replace an expired request with a new one. The reply must not be applied to the new one.
+        # Note which leases we are asking the server to renew. Another thread may replace one of them before the reply
+        # arrives, and the reply would not apply to the new lease.
         claims = [claim_state.claim for claim_state in due]
         requests = list(self.engine.renew([(one.turnstile, claim) for one, claim in zip(due, claims, strict=True)]))
         answered: set[str] = set()
@@ -247,10 +247,9 @@ class Renewer(ClaimRegistry):
     # The following methods release leases whose objects were garbage-collected while the lock was still held.
 
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
-        """Schedule the release of a lease that the application abandoned without releasing it.
+        """Schedule a background release of a lock that the application forgot to release.
 
-        ``leave`` is an optional callback that runs first. It can cancel the release by returning None, for example to
-        keep the lock cached for this client's next use.
+        ``leave`` is an optional cleanup function to run first. It returns None if no release is needed.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))

@@ -35,11 +35,10 @@ class CellPut(NamedTuple):
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Handle a lock holder's request to become the only writer of a stored value. Return the reply
-    and the value's new state.
+    """Give a lock holder the exclusive right to write a stored value, unless a later holder already has that right.
 
-    The request is refused if the value has seen a newer fencing token than the one in ``fence``. ``head`` is the
-    value's current state, or None if it does not exist yet.
+    ``fence`` contains the holder's fencing token. ``head`` is the value's state, or None for a new value. Return a
+    reply for the holder, and the updated state.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)

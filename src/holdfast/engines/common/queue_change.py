@@ -18,10 +18,7 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The current time, as used for updating a lock's queue of holders and waiters.
-
-    A server's time can often only be estimated, so there is both a lower and an upper bound.
-    """
+    """The clock readings needed to update a distributed lock, for example to decide which leases have expired."""
 
     # The time used to decide which leases have expired. If the server's time can only be estimated, this is a lower
     # bound, so that no lease expires early.

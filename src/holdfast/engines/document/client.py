@@ -61,14 +61,9 @@ class DocumentClient:
         marks: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Update a lock's queue in the database by applying the function ``operate``, and
-        return that function's result.
+        """Apply the function ``operate`` to a lock's queue of holders and waiters, and save the queue in the database.
 
-        ``turnstile`` identifies the lock, and ``until`` is the deadline. The keyword-only options are:
-
-        - ``is_urgent``: retry the first few write conflicts without a pause.
-        - ``told``: a function that picks from the result the lock requests to watch for changes, as ``{id: status}``.
-        - ``marks``: save when this machine first saw each lease, to time its expiry on a database without a clock.
+        Return the function's result. ``turnstile`` identifies the lock, and ``until`` is the deadline.
         """
         yield from self._documents.prepare(until)
         key = self._key(turnstile)

@@ -102,20 +102,18 @@ class Format(NamedTuple, Generic[S]):
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Serialize ``state``, such as a lock's queue, to JSON text for storing in the database.
+    """Serialize ``state``, such as a lock's list of holders and waiters, to JSON for storing in a database.
 
-    ``form`` is the serializer. ``name``, the write counter ``writes`` and the latest write ids
-    ``recent`` are included as metadata.
+    The JSON also includes ``name``, ``writes`` and ``recent`` as metadata.
     """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Parse the JSON ``text`` of the database record ``name``, and return its content and ``version`` for caching.
+    """Deserialize ``text``, the JSON that a database has stored under ``name``.
 
-    ``form`` is the deserializer. ``known`` is the previously read content, or None. Leases that have not been renewed
-    since that read keep their expiry time.
+    Raises `HoldfastError` if the JSON has an unknown format, or was written for a different name.
     """
     try:
         fields = json.loads(text)

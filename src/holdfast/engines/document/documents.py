@@ -49,8 +49,8 @@ class Outcome(NamedTuple, Generic[S, T]):
     It holds the document's new content, the reply for the caller, and the notifications to send to clients.
     """
 
-    # `state` is the new content of the database record. If it is the same object as the old
-    # content, nothing is written.
+    # In a read-modify-write of a database record, `state` is the content to write back. The write is skipped if `state`
+    # is the very object that was read.
 
     state: S
     reply: T
@@ -150,10 +150,9 @@ class Documents:
             self.timing = clock
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
-        """Read the record ``key`` from the database by the deadline ``until``, and decode it with ``form``.
+        """Read and deserialize the database record ``key``. Return an empty result if the record does not exist.
 
-        ``name`` is the lock or value that the record should belong to. ``known`` is the cached copy from
-        the previous read, or None.
+        ``until`` is the deadline. ``known`` is the result of the previous read, or None.
         """
         asked_at = self._clock()
         found: Document | None = yield from self.ask(until, "read", key)
@@ -237,8 +236,8 @@ class Documents:
             try:
                 known, is_newest = (yield from self.read(form, key, name, known, until)), True
             except Unavailable as error:
-                # The read failed, so we cannot tell whether an earlier write of ours took effect. Even a write that was
-                # reported as refused may have: the database driver may have sent it twice.
+                # We tried to read the record back, to learn whether our attempts to write it had succeeded. The read
+                # failed, so report their outcome as unknown.
                 if attempts:
                     raise unanswered or OutcomeUnknown(*error.args) from error
                 raise

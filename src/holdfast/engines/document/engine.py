@@ -73,8 +73,8 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # A stored value gets half of a database record, less 4096 bytes of overhead; attached key-value pairs get
-            # the rest. Base64 needs 4 bytes for every 3, hence 1/2 * 3/4 = 3/8.
+            # Take the database's size limit for one record, and subtract 4096 bytes of overhead. Half of the rest is
+            # for the user's value. Base64 encoding leaves 3/4 of that half usable, which gives 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -97,8 +97,8 @@ class DocumentEngine:
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
-                # For a try-lock, `marks` saves when we first saw the current holder's lease. On a database without a
-                # clock, later attempts need that time to tell that the lease has expired.
+                # If we will not wait for the lock, leave a timestamp in the database. Our next attempt may need it to
+                # tell whether the current holder's lease has run out.
                 marks=nowait,
             )
             return status

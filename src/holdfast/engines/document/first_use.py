@@ -42,8 +42,7 @@ def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:
     This tries both on a test document, with current and with outdated versions. Only those with the
     current version may succeed.
     """
-    # Test the database's compare-and-swap on a throwaway record with this key. A request that the driver sent twice can
-    # succeed and still be reported as refused. So the helpers below verify each refusal with a read.
+    # The key of a throwaway record, on which we test the database's compare-and-swap.
     key = f"probe.{new_id()}"
 
     def write(version: Any) -> Steps[Any]:

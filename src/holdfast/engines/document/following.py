@@ -57,8 +57,8 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # Remember this lock, so that late change events for it are still handled. If we watch the lock again soon, the
-        # database may reuse the old subscription, and will not send those events a second time.
+        # We no longer watch this lock, but keep handling any change events that still arrive for it. We may watch it
+        # again soon, and the database might not repeat those events.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)

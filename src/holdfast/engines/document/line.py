@@ -74,8 +74,8 @@ class Line:
         """
         self._locks: AdvisoryLocks | None = None
         self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
-        # A background thread polls while this client waits for a lock. It sleeps by blocking on this queue, so putting
-        # an item here wakes it when the client stops waiting.
+        # A background thread waits for the lock on the client's behalf. To cancel that wait promptly, we put an item in
+        # this queue, which wakes the thread if it is sleeping.
         self._left: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
 

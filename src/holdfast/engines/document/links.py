@@ -210,8 +210,8 @@ class DocumentLink:
         """
         client = self.client
         while not self._closed and client is self.client:
-            # Other threads wake this thread only for work that is due before `_sleeps_until`. While the next line runs,
-            # they could see an outdated value and fail to wake it. Infinity makes them always wake it.
+            # `_sleeps_until` tells other threads when we will wake up by ourselves. Set it to "never" while we compute
+            # the new time. Any thread that adds work meanwhile then knows that it must wake us.
             self._sleeps_until = NEVER_S
             self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
             with contextlib.suppress(queue.Empty):

@@ -296,11 +296,9 @@ class News:
     # The following methods decide which notifications to deliver to the client.
 
     def observe(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Notify this client of changes to a lock, such as "lock granted", by comparing the lock's freshly read
-        ``queue`` with its previous state.
+        """Compare a lock's freshly read ``queue`` of holders and waiters with what this client saw before.
 
-        ``turnstile`` identifies the lock. It can also identify a group of processes, and the client then
-        learns of changes in membership.
+        Notify the client of each change that concerns it, such as "you now hold the lock".
         """
         watched = self._queues.get(turnstile.address)
         if watched is None:

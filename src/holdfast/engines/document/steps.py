@@ -28,10 +28,9 @@ class Pause(NamedTuple):
 
 
 class WriteTurn(NamedTuple):
-    """An instruction to wait until no other thread or task of this client is writing to the lock named ``address``.
+    """A request by a thread or task for its turn to update a lock's database record. ``address`` is the lock's name.
 
-    Lock operations are generators, and yield this before they write. Other writers then wait until the operation ends.
-    This only reduces compare-and-swap conflicts, and is not needed for correctness.
+    A client's threads and tasks write one at a time, to avoid compare-and-swap retries.
     """
 
     address: str

@@ -65,18 +65,18 @@ class Timing(Protocol):
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return the expiry time of the lease ``fields``, which was just read from the database.
+        """Return when a lock's lease expires. ``fields`` contains the lease's data, as just read from the database.
 
-        If the database has no clock, the lease expires one TTL after this machine first saw its latest renewal.
-        ``known`` is the same lease as previously read, or None.
+        ``known`` is the same lease from the previous read, or None. Comparing the two shows
+        whether it has been renewed.
         """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return when the record of a released lock (a tombstone) expires.
+        """Return when a tombstone may be deleted. A tombstone is a database entry that records the release of a lock.
 
-        That is ``stored``, its saved expiry time, if the database has a clock. Otherwise it is `TOMBSTONE_S` seconds
-        after this client first read the tombstone. ``known`` is the same tombstone as previously read, or None.
+        ``stored`` is the expiry time saved in the database. ``known`` is this client's cached copy
+        of the tombstone, or None.
         """
         ...
 

@@ -73,10 +73,10 @@ class WriteTurns:
 
 
 def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Try to acquire the mutex ``lock``, and return whether that succeeded.
+    """Acquire the mutex ``lock`` and return True, or return False to avoid a likely deadlock.
 
-    Give up and return False if the calling thread already holds it, or if its holder seems stuck. ``turn`` says who
-    holds it and since when. Raises `Unavailable` at the deadline ``until``.
+    A deadlock is assumed if this thread already holds the mutex, or another has held it for too long. An ordinary
+    timeout, at the deadline ``until``, raises `Unavailable`.
     """
     if turn.thread == threading.get_ident():
         # This thread already holds the mutex, so waiting would deadlock. That happens when a signal handler interrupts

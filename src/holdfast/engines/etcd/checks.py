@@ -44,7 +44,7 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """An encoded etcd request that reads ``self.key``. Pass the key-value pairs from etcd's reply to `is_met`."""
+        """The serialized etcd request for reading the key ``self.key``."""
         return get(KeyRange(self.key), keys_only=not self.value)
 
     def is_met(self, kvs: Sequence[KeyValue]) -> bool:
@@ -57,12 +57,11 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return conditions on etcd keys that prove that this client has got a lock, once the client ahead of it has left.
+    """Return a cheap test for whether this client now holds a lock, as a list of conditions on etcd keys.
 
-    ``blocker`` is the other client's key. ``is_last_blocker`` says whether nobody else is in the way. ``own`` and
-    ``queued`` both describe this client's entry in the lock's ``queue``.
+    Call this when a client ahead in the lock's ``queue`` has left. ``blocker`` is that client's key.
 
-    An empty list means that the caller must read the whole queue to find out.
+    An empty list means that there is no cheap test, and the whole queue must be read again.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -91,12 +90,13 @@ class ClaimCheck(NamedTuple):
 
     # The lock request to check.
     own: OwnClaim
-    # Conditions that reveal whether the client has the lock, such as "its etcd key still exists". The list is empty if
-    # the lock's whole queue must be read to find out.
+    # What we expect to find in etcd, for example that this client's key still exists. If the list is empty, we read the
+    # lock's whole queue instead.
     conditions: Sequence[KeyCondition]
-    # The state that the lock request is known to be in if all `conditions` are true, for example `State.WAITING`.
+    # The status that we expect the client to have, such as "waiting for the lock". It is confirmed if all
+    # the `conditions` above hold.
     state: State
-    # The encoded read requests to send to etcd in order to learn whether the client has the lock.
+    # The serialized etcd requests that fetch the lock's current state.
     operations: list[bytes]
 
 

@@ -141,10 +141,10 @@ class TurnstileKeys:
         return slot
 
     def free_slot(self, slot: int, reusable: bool = True) -> None:
-        """Free the number ``slot``, which was part of the etcd key of an entry in a lock's queue.
+        """Mark the number ``slot`` as no longer in use by this client.
 
-        The number is kept for a later entry. Pass ``reusable=False`` if another client
-        happened to pick the same number.
+        A client that queues for a lock picks a random number to make its etcd key unique. It may reuse the number
+        later, unless ``reusable`` is False.
         """
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
@@ -265,10 +265,9 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether a lock's holder has been told that another client wants the lock. ``claim`` is the holder's
-        entry in the lock's queue.
+        """Return whether a held lock is flagged in etcd as wanted by another client. ``claim`` identifies the holder.
 
-        A client tells the holders so by leaving a mark in etcd when its try-lock fails.
+        A client sets that flag when its try-lock fails.
         """
         return claim.token <= self._marked
 
@@ -279,8 +278,8 @@ class ClaimQueue:
         weights = (self.claims[other].weight for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, claim.weight, claim.capacity)
         if not steps and self.admitted < position and not self.partial:
-            # A semaphore is being resized. For example, we count 5 permits and could go ahead, but an earlier client
-            # counts 3 and is still waiting. We must not overtake that client.
+            # Clients can disagree on a semaphore's size while it is being resized. An earlier client may then still be
+            # waiting although we see free permits. We must wait behind that client, not overtake it.
             first = self.claims[self.admitted]
             return [first, *self.blockers(first)]
         return [self.claims[position - 1 - step] for step in steps]

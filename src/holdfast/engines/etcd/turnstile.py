@@ -46,8 +46,8 @@ class TurnstileOperations:
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        # A try-lock must never end up waiting. So it joins the lock's queue only if nobody in the queue arrived after
-        # the etcd revision `seen`. The initial 0 therefore requires an empty queue.
+        # `seen` is the etcd revision at which we last read the lock's queue, or 0 before the first read. A try-lock
+        # uses it for optimistic concurrency: its write fails if another client has joined the queue since.
         seen = 0
         for _ in range(TRIES):
             sent = now()
@@ -140,8 +140,8 @@ class TurnstileOperations:
             own.renew(at)
             state.unanswered.pop((keys.turnstile.address, claim.id), None)
             return own
-        # We are taking over an existing etcd key for a lock, so it must be attached to one of our etcd leases. It
-        # already is if we created the key ourselves and the reply got lost.
+        # This lock request already has a key in etcd. We can keep the key alive only if it is attached to one of our
+        # own etcd leases, so move it to one if necessary.
         lease = state.leases.get(queued.lease)
         if lease is None:
             lease = yield from state.lease(claim.ttl_s)
@@ -291,9 +291,8 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # Reading a lock's whole queue is costly, so read only our own etcd key where that is enough. It is enough for a
-        # sole holder that already knows of waiters or watches for them. It is also enough for an entry that only
-        # records membership of a group.
+        # Reading the lock's whole queue is costly. Read only our own etcd key if we need no news about other clients.
+        # For example, the lock's only holder may already know that others are waiting.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
         # An etcd watch can fail silently, so read the lock's whole queue now, and again in `claim.ttl_s` seconds.
@@ -323,16 +322,15 @@ class TurnstileOperations:
 
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
-    """Return the etcd request that adds an entry to the queue of a lock.
+    """Build the etcd transaction that adds this client to a lock's queue of holders and waiters.
 
-    ``seen`` is None for a blocking attempt. For a try-lock it is an etcd revision: the request fails if anyone in the
-    queue arrived after that revision.
+    ``seen`` is given only for a try-lock. It is the etcd revision at which the client last read the queue.
     """
-    # `own` is the etcd key to create for this lock request. The key `tombstone` exists if the request has been
-    # cancelled, for example while it was delayed in the network. The transaction fails if either key exists.
+    # `own` is the etcd key that we want to create for this lock request. `tombstone` is a key that marks the request as
+    # cancelled. We create `own` only if neither key exists.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
-    # A blocking attempt (`seen` is None) requires that all queued clients agree on the lock's number of permits. A
-    # try-lock must never wait, so it requires that nobody has joined the queue since the etcd revision `seen`.
+    # A try-lock must not end up waiting behind another client. So it requires that nobody has asked for the lock since
+    # we last checked, at the etcd revision `seen`. For a blocking attempt, `seen` is None.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

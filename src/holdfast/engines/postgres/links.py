@@ -77,10 +77,10 @@ class PostgresLink:
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Send the lock request ``request`` to PostgreSQL, and return the result by the deadline ``until``.
+        """Ask PostgreSQL for a lock by sending ``request``, and return the result. ``until`` is the deadline.
 
-        If the lock is busy, the connection may be kept out of the pool to wait for it. The caller then finds the
-        connection in ``turn.connection``.
+        If the lock is taken, the caller will have to wait. A connection may be reserved for that wait, and
+        stored in ``turn.connection``.
         """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
@@ -98,8 +98,8 @@ class PostgresLink:
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
         """Release a lock by sending ``request``, and wake the next waiting client. ``until`` is the deadline.
 
-        ``own`` must be the connection that acquired the lock. It holds a PostgreSQL advisory lock on which
-        the next client is blocked.
+        The wake-up works only from the PostgreSQL connection that acquired the lock, so pass
+        that connection as ``own``.
         """
         with _BorrowedConnection(self._pool, until, own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))

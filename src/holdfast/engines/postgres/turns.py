@@ -120,8 +120,8 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # Rule out semaphores. This way of waiting watches only the previous client in the queue, but any of a
-            # semaphore's holders can free a permit. Even a one-permit semaphore may be enlarged later.
+            # A semaphore's client cannot just wait for the client directly ahead in the queue, because any holder may
+            # free a permit. Even a semaphore with one permit is unsuitable, since it can be resized.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -220,8 +220,8 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # Skip the wake-up if the thread that waits for the lock is calling us from its own `deliver`
-        # callback. It is already awake.
+        # A thread that waits for a lock also runs notification callbacks. If such a callback has called this method,
+        # the thread is already awake, so do nothing.
         if threading.get_ident() != self._delivering:
             # Wake the thread that waits for a lock, by writing to a socket that it watches. Do so even from a signal
             # handler in that thread, because Python resumes the wait when the handler returns.

@@ -99,10 +99,10 @@ def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
 
 
 def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
-    """Build the result of reading a value that is replicated on several Redis servers.
+    """Combine Redis servers' replies into a snapshot of a replicated value.
 
-    ``reply`` is from the server whose data is returned. ``fenced`` is from the server with the highest fencing token,
-    which knows best who may write the value now.
+    The data and its version come from ``reply``. The fencing token comes from ``fenced``, the
+    reply with the highest token.
     """
     if reply[5] or reply[3] == b"0":
         return CellSnapshot()

@@ -85,12 +85,12 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# The Lua scripts below work on one Redis server's copy of a value that only a lock's holder may write.
-# Those that write take four arguments that identify the holder:
+# The Lua scripts below read and write a value on one Redis server. A client must hold a lock to write the value.
+# A writing client identifies itself with the first four arguments:
 #   1. the name of the lock
-#   2. the holder's fencing token
-#   3. the id of the holder's lock request
-#   4. how many times the holder has registered as the value's writer
+#   2. its fencing token
+#   3. the id of its lock request
+#   4. a counter that goes up each time it asks for write access
 
 # This script raises the fencing token that is stored with a value, which locks out earlier writers. It returns:
 #   1. the outcome: 1 for success, 0 if the caller's token is outdated, 2 if the token is from the wrong lock
@@ -139,8 +139,8 @@ if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]
 return copy(ARGV[2], ARGV[4], 5)
 """)
 
-# This script does read repair: it replaces this server's outdated copy of a value, and returns 1 on success. It refuses
-# if a newer writer has registered here, because that writer may already rely on different data.
+# This script does read repair: it updates a Redis server's outdated copy of a replicated value, and returns 1 on
+# success. It refuses an update whose fencing token is older than the server's.
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])

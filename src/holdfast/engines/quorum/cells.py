@@ -104,10 +104,9 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
 
 
 class ChosenCopy:
-    """The copy of a replicated value that a client has chosen as the basis for its writes.
+    """A cache for the newest copy of a replicated value that a client has found on any server.
 
-    The servers' copies may differ, so the client chooses the most recent one. ``content`` is its data, and
-    ``newest`` is its version.
+    ``content`` is the copy's data, and ``newest`` is its version.
     """
 
     __slots__ = ("content", "newest")
@@ -118,13 +117,13 @@ class ChosenCopy:
 
 
 def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Operation[CellReply]:
-    """Make the caller the only client that may write a replicated value, and return the current value.
+    """Make the caller the only client that may write a replicated value. Return a reply that
+    contains the current value.
 
     - ``size``: the number of Redis servers. A majority must agree.
     - ``keys``: where Redis stores the value.
     - ``fence``: the caller's lock and fencing token.
-    - ``choice``: state to keep between retries. Pass the same object each time, so that every attempt settles on the
-      same version of the value.
+    - ``choice``: a cache for the value that is read. Pass the same object again when retrying.
     """
 
     def raised(replies: Replies) -> list[int]:
@@ -154,8 +153,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # The servers' copies of the value may differ, so pick the newest. If the caller is retrying this function, keep
-        # the earlier pick: it may already have been written to some servers.
+        # The servers may have different versions of the value, so choose the newest one to copy to the others. If an
+        # earlier, failed attempt has already chosen one, stick to it, because the copying may have begun.
         newest = choice.newest = choice.newest or newest
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
@@ -186,17 +185,10 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Rewrite a replicated value on a majority of the Redis servers, with the caller's fencing token.
+    """Store the same copy of a value on a majority of the Redis servers, tagged with the caller's fencing token.
 
-    This keeps half-finished writes with older tokens from resurfacing later.
-
-    - ``size``: the number of servers.
-    - ``keys``: where Redis stores the value.
-    - ``fence``: the caller's lock and token.
-    - ``newest``: the value's version before the rewrite.
-    - ``version``: its version number afterwards.
-    - ``lacks``: the servers whose copy is outdated or missing.
-    - ``content``: the data to send to those servers.
+    The copy with the highest token counts as the newest. So this copy wins over any unfinished write by an earlier
+    lock holder.
     """
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,

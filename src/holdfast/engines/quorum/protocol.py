@@ -244,11 +244,10 @@ class RestoredClaim(Protocol):
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock and its fencing ``token`` on a Redis
-        server that has lost them.
+        """Build the request that restores this client's lock on a Redis server that has lost it.
 
-        The server refuses if it has issued a higher token. With ``strict``, it also refuses if it may have
-        done so before a data loss.
+        The server refuses if it has issued a fencing token higher than ``token``. With ``strict``, it also refuses if
+        it knows of a higher token from the other servers.
         """
         ...
 
@@ -313,10 +312,10 @@ def _common(numbers: Mapping[int, int], size: int) -> int:
 
 
 def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[ClaimStatus | None]:
-    """Finish renewing a lease on several Redis servers. Return its status, or None if that is uncertain.
+    """Count the Redis servers' replies (``votes``) to a lease renewal. Return the lease's status, or None if too
+    few servers answered to tell.
 
-    ``votes`` has each server's reply to the renewal. Servers that no longer have the lease are sent
-    it again, if that is safe.
+    If a server has lost the lease, for example in a restart, try to restore it there.
     """
     size, numbers = len(votes), _held(votes)
     free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"]]

@@ -286,9 +286,8 @@ return table.concat(replies, ' ')
 """,
 )
 
-# This script restores a held lock on a Redis server that has lost it, for example in a restart. It refuses if
-# the server has issued a higher fencing token. With the flag `strict`, it also refuses if the server may have
-# done so before a data loss.
+# This script restores a held lock on a Redis server that has lost it, for example in a restart. It refuses if the
+# server has issued a higher fencing token in the meantime.
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,
@@ -376,7 +375,7 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 #   1. the time at which the loss was noticed
 #   2. the highest fencing token that a majority of the servers has issued
 #   3. the longest lease TTL in ms
-#   4. '1' if the loss cannot have included any application data, which is stored on the same servers as the locks
+#   4. '1' if it is certain that none of the application's own values were lost
 ADMIT = Script(
     LAYOUT_LINE,
     r"""

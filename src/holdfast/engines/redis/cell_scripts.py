@@ -50,8 +50,8 @@ return {accepted and 1 or 0, tonumber(version), token, accepted and call('HGET',
 """,
 )
 
-# This script updates a stored record, if the caller's fencing token and expected version both match. The reply is:
-# {1 if accepted, version, saved token, unused, a success flag for each updated key, unused, name of the record's lock}.
+# This script writes a value to Redis, if the caller's fencing token and expected version match the stored ones. It
+# returns the fields of a `CellReply`, starting with 1 for success or 0 for refusal.
 PUT = Script(
     LAYOUT_LINE,
     _CELL,

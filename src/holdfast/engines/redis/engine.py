@@ -160,8 +160,8 @@ class RedisEngine:
         A client's first request also detects whether the server is a Redis cluster. The keyword argument
         ``direct=True`` skips that.
         """
-        # A cluster needs special key names, to keep all keys of a Lua script in one hash slot. Some clusters look like
-        # a single server, so the client's first lock request also tests for that.
+        # Redis Cluster needs different key names than a single Redis server does. If we do not know yet which of the
+        # two we are connected to, let this lock request find out.
         if not self._keys.is_settled and not direct:
             return Request("enter", partial(self._first_enter, turnstile, claim, nowait), same)
         if is_exclusive(turnstile):

@@ -363,7 +363,7 @@ def _call_at(engine: RedisEngine, slots: SlotMap, node: Address) -> bytes:
             if slots.owner(slot_of(call)) == node:
                 return call.by_sha()
         except Unavailable:
-            # The cluster has no owner for this test key's hash slot. Keep looking for a key that gets routed to
-            # `node`, the server to be probed.
+            # We are trying out key names until one maps to `node`, a server in the Redis cluster. This name maps to no
+            # server at all, so skip it.
             continue
     return b""

@@ -60,8 +60,8 @@ class RedisLockKeys:
         self.alone = ""
         # Whether this client had to wait the last time it asked for the lock.
         self.queues = False
-        # When this client's lease on the lock expires. Releasing an uncontended lock has a fast path, which may be
-        # used only before this time.
+        # The deadline for releasing the lock cheaply, with one plain Redis command instead of a Lua script. It equals
+        # the expiry time of this client's lease.
         self.alone_until = 0.0
         # The parameters of the last lock request.
         self.last: tuple[object, ...] = ()

@@ -81,10 +81,10 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether ``turnstile`` is a plain mutex of the application, as opposed to a semaphore, for example.
+    """Return whether ``turnstile`` describes an ordinary exclusive lock, rather than a semaphore, for example.
 
-    Only those use the optimized Redis storage format. holdfast's own internal locks do not, because older releases
-    must be able to read them.
+    Ordinary locks are stored in a faster format in Redis. The library's internal locks do not count, because they must
+    keep the old format for compatibility.
     """
     return (
         turnstile.kind == "lock"
@@ -158,8 +158,8 @@ class EnterCall(LockCall):
         Raises `Misuse` if other clients have configured the same lock to allow several holders.
         """
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
-            # We got the lock, and nobody is waiting. Remember that: until the lease expires, we can try a fast release
-            # with a single HDEL instead of a Lua script.
+            # This reply from Redis means that we got the lock and nobody else is waiting. Record that, because the
+            # release can be cheaper when there is no waiter to wake.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))

@@ -232,8 +232,8 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                         # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # The server rejected the request, and `other` is its fallback. Connections send fallbacks
-                    # automatically, except after a cluster's ASK redirection, as in this case. So queue it here.
+                    # Redis refused this request, so retry with the alternative request `other`. We have to do this only
+                    # after a cluster's ASK redirect. In all other cases, the connection retries by itself.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:

@@ -44,8 +44,8 @@ FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 class StoredTurnstile(NamedTuple):
     """The stored state of the queue of a lock."""
 
-    # The semaphore's total number of permits. Clients may be configured with different totals. This is the total of the
-    # first client in the waiting line, or of the newest holder if nobody waits.
+    # The total number of permits: 1 for an exclusive lock, or the size of a semaphore. If clients disagree on the size,
+    # the first waiter decides. If nobody is waiting, the newest holder decides.
     capacity: int
     # 1 if this lock sends a notification whenever a client joins or leaves its queue, else 0.
     announces: int
@@ -82,8 +82,8 @@ class ClaimsTransaction:
         # Messages such as "you now hold the lock", by recipient id. They are sent only after this SQLite
         # transaction has committed.
         self.outbox: dict[str, list[Signal]] = {}
-        # Waiting clients monitor the processes ahead of them in a lock's queue for crashes. This list collects changes
-        # to what is monitored. They take effect once this SQLite transaction has committed.
+        # Instructions for the crash detector, saying which processes to start or stop watching. They are kept here
+        # until this SQLite transaction has committed.
         self.watches: list[tuple[str, Signal, set[str] | None]] = []
 
     # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
@@ -124,8 +124,8 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # Resize the semaphore to `size`, the total number of permits that the next waiter was configured with.
-                # Old holdfast releases do not store `size`. Then just make sure that the waiter's `weight` permits fit.
+                # The first client in line decides the semaphore's size. A client with an old holdfast version states no
+                # `size`. For such a client, grow the semaphore only if its request for `weight` permits would not fit.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -160,12 +160,10 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record that a waiting client was configured with ``capacity`` permits in total for the
-        semaphore named ``address``.
+        """Record that a waiting client wants the semaphore ``address`` to have the size ``capacity``.
 
-        That total takes effect as soon as the client is first in line.
-
-        ``token`` is the client's place in line. ``stored`` is the semaphore's database row. Return the updated row.
+        The semaphore is resized when that client reaches the front of the queue. Return the
+        semaphore's up-to-date database row.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
@@ -247,8 +245,7 @@ class ClaimsTransaction:
         """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
         database row, ``stored``, updated to record that.
         """
-        # Notify each holder only once. Holders are numbered in order: `frontier` is the newest holder's number, and
-        # those up to `wanted` have already been notified.
+        # Stop if every holder of the lock has already been told that another client is waiting for it.
         if stored.wanted >= stored.frontier:
             return stored
         for claim_id, inbox in self.db.execute(

@@ -59,8 +59,8 @@ class SignalListener:
         # while those checks are paused.
         self._paused = False
         self._in_a_row = 0
-        # An application thread that waits for a lock may receive notifications itself, in place of the background
-        # thread. This identifies that thread, if any. It sets and clears the field itself, without a mutex.
+        # Messages such as "lock granted" are normally read by a background thread. If an application thread is reading
+        # them instead, this field identifies it. No mutex guards the field.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False

@@ -92,10 +92,9 @@ class LivenessLock:
         return self._is_at_path(self.fd)
 
     def close(self, *, remove: bool) -> None:
-        """Unlock and close the lock file that shows that this process is alive.
+        """Unlock and close the file that tells other processes that this one is alive. Optionally delete the file too.
 
-        Other processes treat an unlocked file as a crash, and free this process's distributed locks. The keyword
-        argument ``remove=True`` avoids that by deleting the file.
+        A file that is left behind looks like a crash, so other processes will free this process's distributed locks.
         """
         if self.fd >= 0:
             if remove:

@@ -186,14 +186,14 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # A lease can be handed from one process to another, and `inbox` is the id of its previous owner.
-            # Skip the crash clean-up for that owner in this transaction. It could delete other leases that
-            # are still to be handed over.
+            # Another process may hand its locks over to us and then exit. So treat this lock's previous
+            # owner, the process with the id `inbox`, as alive for now. Otherwise its remaining locks could be
+            # deleted before we take them over.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # A process with an older holdfast release may have left clients waiting although permits are free.
-                # Grant those permits now. `_remove` does that even when given an empty list.
+                # Give any free permits to waiting clients, in case an older holdfast version that shares this database
+                # did not. We call `_remove` only for its last step, which hands out permits.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

@@ -50,10 +50,10 @@ class ProcessWatcher:
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
-        """Start monitoring the processes with the ids ``inboxes`` for crashes. They are ahead of this client in the
-        queue of the lock named ``address``.
+        """Start watching for crashes of the processes that are ahead of this client in the
+        queue for the lock ``address``.
 
-        ``waiter`` stands for the waiting thread or task: it is the message that wakes it after a crash.
+        ``inboxes`` identifies those processes. If one dies, the client can be woken with the message ``waiter``.
         """
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
@@ -117,10 +117,8 @@ class ProcessWatcher:
         return batch
 
     def _signals_for(self, address: str) -> Iterable[Signal]:
-        """Yield the wake-up messages to send when a holder or waiter of the lock ``address`` has crashed.
-
-        Every subscriber to the lock's changes gets one. So does this client's oldest waiter, which then
-        cleans up for all the others.
+        """Yield the notifications to send after a process has crashed while holding or
+        waiting for the lock ``address``.
         """
         nudged = False
         for waiter in self._waiting.get(address, {}):

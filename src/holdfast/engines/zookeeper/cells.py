@@ -69,9 +69,9 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the most recent write, rebuilt from this metadata record in ZooKeeper.
+        """The success reply for the latest update of a value that is stored in ZooKeeper.
 
-        A client that retries the same write gets this reply, so nothing is written twice.
+        If a client sends the same update twice, it gets this reply again, and the update is not repeated.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)

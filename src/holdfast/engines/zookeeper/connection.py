@@ -86,12 +86,12 @@ class _SocketWrite:
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # kazoo's bookkeeping tuples, one per request, for matching up the replies. A signal handler may re-enter the
-        # sending code, so use an iterator: it yields each tuple only once.
+        # The ZooKeeper client kazoo uses these entries to match replies to requests. It must get each entry only once,
+        # so keep them in an iterator, which is empty after its first use.
         self.entries = iter(entries)
         self.data = data
-        # This is a send that can run only once, even if a signal handler re-enters the sending code. Iterating over it
-        # calls `send(data)` the first time, and does nothing after that.
+        # `data` must be sent only once, even if a signal handler interrupts us and also tries to send it. A lazy `map`
+        # guarantees that: only the first iteration over it calls `send(data)`.
         self.sending = map(send, (data,))
         # After the send, this list holds one number: how many bytes the socket accepted. It stays empty if
         # the socket is full or broken.
@@ -124,8 +124,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # These bytes remain from the last write, because the socket has not accepted them yet.
         self._write_begun: _SocketWrite | None = None
-        # A signal handler may interrupt us and use this connection, for example to release a lock. It then sets this
-        # flag, because the request ids that we were about to use are now taken.
+        # True if a signal handler has used this connection while we were encoding requests. We must then encode them
+        # again, with fresh request ids.
         self._was_interrupted = False
 
     def post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
@@ -176,11 +176,12 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     def _write_requests(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
         self._was_interrupted = False
         write = self._new_write(requests)
+        # Put no function call between this check and the next assignment. Python can run a signal handler at any
+        # call, and the check would miss that interruption.
         if self._was_interrupted:
             return False
-        # A signal handler may interrupt us and send requests of its own. Store our write where the handler
-        # will find it and complete it first, which keeps the request ids in sequence. No handler can run
-        # between the `if` above and this line.
+        # Record this socket write as in progress. If a signal handler now interrupts us and uses the same
+        # connection, it will finish our write before starting its own.
         self._write_begun = write
         self._finish_write()
         return True

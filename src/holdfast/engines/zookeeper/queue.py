@@ -189,8 +189,8 @@ class ClaimQueue:
         weights = (int(self._fields[other][2]) for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, int(self._fields[position][2]), int(self._fields[position][1]))
         if not steps and self.admitted < position:
-            # This client sees free permits, but an earlier one is still waiting because it assumes a smaller semaphore.
-            # Overtaking is not allowed. So return that earlier client and its own blockers.
+            # Clients can disagree on a semaphore's size while it is being resized. An earlier client may then still be
+            # waiting although we see free permits. We must wait behind that client, not overtake it.
             first = "!".join(self._fields[self.admitted])
             return [first, *self.blockers(first)]
         return ["!".join(self._fields[position - 1 - step]) for step in steps]
@@ -198,8 +198,7 @@ class ClaimQueue:
     def predecessor(self, name: str) -> str:
         """Return the name of the entry directly ahead of ``name`` in a semaphore's queue.
 
-        Return '' unless that entry's release is sure to let ``name`` in. For example, it may free one
-        permit while ``name`` needs two.
+        Return '' if there is no such entry, or if its release might not free enough permits for ``name``.
         """
         position = self.names[name]
         if not position:

@@ -41,13 +41,12 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # Whether the caller has been told that it holds the lock or is queued for it. Until then, a
-        # non-blocking acquire that finds the lock taken deletes this queue entry. Afterwards, a repeated call
-        # must leave the entry in place.
+        # False while this client is still joining the lock's queue. True once the attempt has ended with the result
+        # "lock granted" or "waiting".
         self.settled = False
         self.admitted = False
-        # Whether this client had to wait for the lock. If so, it expects more waiters, and its release tells the next
-        # one directly that it has the lock.
+        # Whether this client had to wait for the lock. If so, other clients are probably waiting too, and we optimize
+        # the release for a fast handover.
         self.waited = False
         self.wanted = False
         self.leaving = False  # whether a request to delete this queue entry has been sent

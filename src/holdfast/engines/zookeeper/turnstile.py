@@ -231,8 +231,8 @@ class TurnstileOperations:
         """
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
-        # `leaving` means that we have already tried to delete this queue entry. That attempt may have succeeded
-        # unnoticed, so tell the caller that the entry existed even if it is gone now.
+        # Check whether we are retrying the release of this lock. If so, a missing queue entry still counts as success,
+        # because our first try may have deleted it.
         existed = own is not None and own.leaving
         if own is not None and not tombstone and (yield from self._delete(own)):
             return True
@@ -288,12 +288,12 @@ class TurnstileOperations:
         return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
-        """Create a tombstone: a znode that records that the lock request ``claim_id`` has ended. Return False if a
+        """Create a tombstone, a znode that marks the lock request ``claim_id`` as ended. Return False if a
         concurrent change prevented that.
 
         - ``parent``: the path of the lock.
-        - ``queued``: the request's znode, if any. It is deleted in the same transaction.
-        - ``existed``: the result of this release. The tombstone stores it, so that a retry gets the same result.
+        - ``queued``: the request's own znode, if any. It is deleted in the same transaction.
+        - ``existed``: whether the request was in the lock's queue. The tombstone records this.
         """
         state = self.state
         # The tombstone node records that the lock request has ended, so that a delayed message cannot queue it again.

@@ -131,19 +131,16 @@ class SchedulerCandidate:
         self._news.set()
 
     def note_next_check(self, wait_s: float | None, failed: bool) -> None:
-        """Record that APScheduler has checked for due jobs, and will check again in ``wait_s`` seconds. None
-        means that no check is planned.
+        """Record that APScheduler is going to sleep for ``wait_s`` seconds, or indefinitely if that is None.
 
-        ``failed`` means that some due jobs could not be started. They get extra misfire grace time, so that the
-        next check does not skip them.
+        Pass ``failed=True`` if it could not start all due jobs. Those jobs are then allowed to start late.
         """
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            # The scheduler has caught up on the jobs that became due during the failover. They no longer need `_gap_s`,
-            # their extra misfire grace time.
+            # APScheduler has now started all overdue jobs. So stop allowing jobs extra time to start late.
             self._gap_s = 0.0
-        # The scheduler now sleeps for `wait_s` seconds, until its next job. We wake it early if we find a job that is
-        # due before `_next_check_at`. Subtract 0.1 s, so that only jobs that are really earlier count.
+        # Remember when APScheduler will wake up, in case a new job makes it necessary to wake it sooner. The 0.1 s
+        # margin avoids needless wake-ups.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
@@ -177,8 +174,8 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # The job's schedule is exhausted: another process has done its last run. Remove our overdue
-            # copy, or it would run twice.
+            # Another machine has already run this scheduled job for the last time. Remove the job here, or
+            # it would run once too often.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -245,9 +242,8 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # APScheduler skips jobs that start too late, so jobs delayed by a failover get extra grace time. For
-        # in-memory jobs, allow at least two lease TTLs. They may have become due before this process started,
-        # which `_gap_s` does not cover.
+        # Allow scheduled jobs to start late after an outage. The outage may have begun before this process started, so
+        # assume that it lasted at least two lease TTLs.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -304,15 +300,15 @@ class SchedulerCandidate:
         The times are written to ``cell``, a record on the server. If the server has trouble, log a warning and
         leave the write for later.
         """
-        # Set this flag before saving, not after. A job that runs during the save resets it to False, and
-        # that must not be overwritten.
+        # Mark the jobs' run times as saved first, and then save them. In the opposite order, a job run that happens
+        # during the save would wrongly count as saved.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
             if self._scheduler.state != base.STATE_STOPPED:
-                # `_present` lists the jobs whose last run times we save. Refresh it only before the scheduler is shut
-                # down, because APScheduler then forgets its in-memory jobs.
+                # A stopped APScheduler no longer lists its in-memory jobs. So update our set of job ids
+                # only if it has not stopped.
                 self._present = present
             record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:

@@ -55,13 +55,10 @@ class LastRuns:
         return self._elsewhere.pop(job_id, None)
 
     def dump(self, present: Collection[str], max_bytes: int) -> bytes:
-        """Encode the last run time of each APScheduler job as JSON, for use after a failover.
+        """Encode the last run time of each APScheduler job as JSON. Drop the oldest times if the result
+        would exceed ``max_bytes``.
 
-        ``present`` has the ids of this scheduler's current jobs. Times of jobs not listed there are
-        limited to the latest `KEPT`.
-
-        If the JSON would exceed ``max_bytes``, the oldest times are dropped, and those jobs
-        start their schedules afresh.
+        ``present`` has the ids of the jobs that are still scheduled. No more than `KEPT` other jobs are included.
         """
         absent = [job_id for job_id in self._all.copy() if job_id not in present]
         if len(absent) > KEPT:

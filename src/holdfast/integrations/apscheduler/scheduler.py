@@ -143,10 +143,10 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         super()._real_add_job(job, jobstore_alias, replace_existing)
 
     def _keep_next_run_time(self, job: Any, jobstore: Any) -> None:
-        """Give ``job`` the next run time of the same job in the shared ``jobstore``.
+        """Copy the next run time of ``job`` from the shared ``jobstore``, so that adding the job
+        again does not reset its timer.
 
-        Every process adds its jobs at start-up, which would otherwise reset their timers for the scheduler that is
-        already running them. Do nothing if there is no such scheduler, or if the job's trigger has changed.
+        This applies only if the job's trigger is unchanged and another process is running the schedule.
         """
         if jobstore is None or is_private(jobstore):
             return

@@ -81,10 +81,9 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # Arrange to release the lock right at commit, before the application's own `on_commit` callbacks run.
-            # Skip this inside Django's `TestCase`, which never commits, and where our extra callback would break
-            # tests that count callbacks.
+            # Add no second callback inside Django's `TestCase`. It never commits, and tests may count the callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
+                # Make sure that the lock is released before the application's own `on_commit` callbacks run.
                 _Commit.of(connection).ends.add(end)
 
     def __exit__(
@@ -143,10 +142,8 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Count down by one, because a Django database transaction has ended.
-
-        This countdown keeps a distributed lock held until all transactions around its ``with`` block have ended. At
-        zero, release the lock, unless that block is still running.
+        """Record the end of a Django transaction that keeps a lock held. Release the lock once all such transactions
+        have ended and its ``with`` block has exited.
         """
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
@@ -200,9 +197,9 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Find the `_Hold` of the innermost running ``with lock:`` block, or return None.
+    """Return the object that will release ``lock`` when the current Django transaction ends, or None.
 
-    A `_Hold` delays the lock's release until the open Django transactions have ended.
+    If ``with lock:`` blocks are nested, return the object for the innermost block.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

@@ -77,12 +77,10 @@ class _Queues:
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Check whether a lock's new holder, ``began``, has jumped the queue.
+        """Check a lock for unfairness after a client has acquired it. Mark each waiter that is now blocked by
+        clients who arrived later.
 
-        A waiter is overtaken if holders that asked after it leave too few permits for it. Record those holders in the
-        waiter's ``overtaken_by``.
-
-        ``holding`` lists all current holders. ``most`` is the lock's total number of permits.
+        ``began`` is the new holder, and ``holding`` lists all holders. ``most`` is the lock's number of permits.
         """
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():

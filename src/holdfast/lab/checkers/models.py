@@ -53,8 +53,8 @@ class ModelFence(NamedTuple):
 
     token: int  # the lock holder's fencing token
     claim: str  # the id of the holder's lock request
-    # A lock holder must open a stored value before writing to it. This is 1 for its first open call, 2 for its second,
-    # and so on. Only the latest is valid.
+    # A lock holder can get several write handles for the same data. They are numbered from 1, and only
+    # the newest handle may write.
     opening: int
 
 
@@ -207,8 +207,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # As with a file, a client calls "open" to get a handle, and then writes through that handle. This maps the id
-        # of each recorded "open" call to its handle.
+        # In a test's log, each write refers to the "open" call that gave the client write access. This maps the id of
+        # each "open" call to its fencing token and related ids.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -273,9 +273,10 @@ class CellModel:
 
 
 def _is_older(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether ``one`` was issued before ``other``. Each is a lock holder's permission to write.
+    """Return whether the write handle ``one`` is older than ``other``.
 
-    Compare their fencing tokens. Within a single lease, compare their sequence numbers instead.
+    The handle with the lower fencing token is older. If both come from the same lease, the one that
+    was opened first is older.
     """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 

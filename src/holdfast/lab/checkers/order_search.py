@@ -109,17 +109,17 @@ class _Search:
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # A linearizability check cannot see which unfinished operations have already taken effect, so it keeps all
-        # possibilities. Each is a pair: (resulting state, bit mask of those operations).
+        # The linearizability checker's current guesses at what has happened. Each guess has a state of the data, and a
+        # bit mask that says which pending operations were applied.
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        # The reads that the linearizability checker has seen start but not yet finish. Each dict key is the bit that
-        # represents the read in bit masks.
+        # An operation is "silent" if it changes no data, like a read. This dict holds the silent operations that
+        # are still in progress, by id.
         self.silent: dict[int, HistoryOperation] = {}
         # The pending writes in the history that is being checked for linearizability. Each is keyed by its
         # id, a unique power of two.
         self.active: dict[int, HistoryOperation] = {}
-        # Groups the unfinished writes by what they do, such as "increment". To save time, the linearizability checker
-        # tries only one write from each group as its next step.
+        # The ids of pending writes, grouped by their effect. Identical writes give the same result in any order, so the
+        # linearizability checker tries only one order.
         self.alike: dict[Hashable, list[int]] = {}
         # Maps the id of each pending write in the linearizability check to what the write does, such as "increment".
         self.likes: dict[int, Hashable] = {}
@@ -127,9 +127,8 @@ class _Search:
         # A bit mask of the operations with an unknown outcome, for example after a timeout. The linearizability checker
         # tries each both ways: as applied, and as not applied.
         self.maybe = 0
-        # A write can look refused although it succeeded: the reply was lost, and the client's retry was
-        # refused. So the linearizability checker adds a possible first attempt for such a write. This maps the
-        # write's id to the attempt's id.
+        # A refused request may have been a retry. So the linearizability checker models its first attempt as a separate
+        # operation. This maps each such request's id to that operation's id.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
@@ -287,10 +286,10 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a copy of the operation ``refused``, with its outcome changed to "unknown".
+    """Return a copy of the logged request ``refused``, with its outcome set to "unknown".
 
-    The refusal may have been for a retry, after the reply to a successful first attempt was lost. The copy lets the
-    linearizability checker consider that first attempt.
+    A linearizability check needs this copy because clients retry. The server may have accepted the first attempt,
+    and refused only the retry.
     """
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence

@@ -40,8 +40,8 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # For each lock, the last time that it was acquired, was freed, or a waiter gave up. Further waits are measured
-        # from then on, to avoid counting the same seconds twice.
+        # Each lock has a timer that detects whether the lock is stuck. This maps each lock to the moment at which its
+        # timer was last updated or reset.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
@@ -57,10 +57,8 @@ class _Watch:
         self.vain_s.clear()
 
     def calm_ends(self, at: float) -> None:
-        """Note that a test starts injecting faults again at the time ``at``.
-
-        Before that, check the requests that are still unanswered. Record a violation for each that has waited more than
-        ``self.bound_s`` seconds without faults.
+        """End a fault-free phase of a fault-injection test at the time ``at``. Report a test failure for each request
+        that the server has left unanswered for too long.
         """
         for one in self.open.values():
             self.answered(one, at)
@@ -96,11 +94,10 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Record a violation if a request in a fault-injection test waited more than ``self.bound_s`` seconds. Only
-        time without faults counts.
+        """Report a test failure if the server took more than ``self.bound_s`` seconds to answer a request. Time during
+        injected faults is not counted.
 
-        ``begin`` is the request's log entry, and ``at`` is when the wait ended. ``end`` is the reply's
-        log entry, if a reply came.
+        ``begin`` is the logged request, and ``at`` is when the wait ended. If a reply was logged, pass it after ``at``.
         """
         if self.calm is None:
             return

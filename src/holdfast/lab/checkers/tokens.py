@@ -29,12 +29,11 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("tokens")
     holders = Holders()
     fits = capacities({})
-    # To check that fencing tokens rise, remember the acquisition with the highest token so far, as
-    # `newest[lock][permits taken]`. The permits matter because two holders of a semaphore may or
-    # may not exclude each other.
+    # For each lock, the logged acquisitions with the highest fencing tokens so far. The inner dict is keyed by the
+    # number of permits acquired, which can vary for a semaphore.
     newest: dict[Name, dict[int, Event]] = {}
-    # A lock request must get a higher fencing token than any granted before it was made. To check that, this maps each
-    # request's id to the log entry with the token to beat.
+    # Fencing tokens must rise. So for each lock request in the test's log, remember the acquisition that had the
+    # highest token at that moment. The key is the request's id.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

@@ -77,7 +77,7 @@ class HandOver(NamedTuple):
 
     key: Name
     cause: str
-    # The time at which the lock was first both free and wanted by a waiting process.
+    # When the gap between two holders of the lock began. The gap counts only from the moment that a process is waiting.
     start: float
     end: float
 
@@ -115,10 +115,10 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Return a fault-injection test's throughput over time, as (index of the first window, successful
-        operations in each window).
+        """Return a test's throughput over time, as a pair ``(skipped, counts)``.
 
-        A window lasts `WINDOW_S` seconds. The list runs from the test's first success until its faults were healed.
+        ``counts`` lists the number of successful operations per `WINDOW_S` seconds, until fault injection ends. Leading
+        zeros are left out, and ``skipped`` says how many.
         """
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
@@ -240,10 +240,10 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose up to ``most`` incidents from a fault-injection test, for its report to show in detail.
+    """Pick up to ``most`` highlights for the report on a lock test. Their times are relative to ``origin``.
 
-    Violations come from ``verdicts``, the results of the test's checks. The slowest lock hand-overs come from
-    ``found``, the test's statistics. Times are relative to ``origin``.
+    Failed checks from ``verdicts`` come first. The longest gaps between lock holders follow, taken
+    from the statistics ``found``.
     """
     # The test report has room for only a few incidents. Violated guarantees matter most, so choose them first. Slow
     # lock hand-overs fill the remaining places.

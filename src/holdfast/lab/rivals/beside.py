@@ -90,8 +90,8 @@ def _rows(name: str, outcome: StormOutcome) -> list[list[str]]:
     """Return the table rows with the test results of one library's lock."""
     events = history.read(outcome.folder / "history.jsonl").events
     found = [row(name, figures(events, KEY, BARE))]
-    # In the table that compares lock libraries, holdfast gets an extra row. That row is for writes to a `Cell`, a
-    # stored value that checks fencing tokens.
+    # Our own library is measured in two ways: with the lock alone, and with storage that checks fencing tokens (a
+    # "cell"). Add a table row for the second result.
     if name == OURS:
         found.append(row(f"{OURS}, with a cell", figures(events, KEY, FENCED)))
     return found

@@ -26,9 +26,7 @@ class RivalMember(StormMember):
     """
 
     def connect(self) -> None:
-        """Do nothing, because this worker process needs no shared connection. Each of its threads connects to
-        the lock server on first use.
-        """
+        """Do nothing. Each thread opens its own connection to the lock server when it first needs one."""
 
     def disconnect(self) -> None:
         """Do nothing. This worker process has no shared connection to close, because each of
@@ -67,8 +65,8 @@ class RivalCounter(Workload):
             return
         self.member.write("own", key=KEY, id=id)
         self._count()
-        # Keep the comparison of lock libraries fair. The test of holdfast's own lock makes an extra write while holding
-        # it, so pause here for about as long as that write takes.
+        # Hold this third-party lock a little longer, to keep the benchmark fair. Our own library's lock is tested with
+        # more work between acquire and release.
         self.member.pause(WORK_S)
         told_at = lock.lost_at()
         self.member.write("lost", at=told_at, key=KEY, id=id, why="released" if told_at is None else "told")

@@ -46,10 +46,9 @@ def _is(event: Event, kind: str) -> bool:
 
 
 def _run_out(events: list[Event]) -> Iterator[Event]:
-    """Yield the "lost" events that are missing from a fault-injection test's log.
+    """Yield extra entries for a test's log, each recording that a lease expired.
 
-    A process may be killed after its lease expires, but before it logs that it lost the lock. Without the event, it
-    would seem to hold the lock until the kill.
+    They are needed when the test killed a lock holder before it could log the expiry itself.
     """
     holders, until = Holders(), dict[Name, float]()
     for event in events:
@@ -71,11 +70,12 @@ def surely_waited(
     ``before`` and ``after`` are snapshots of the queue around the removal. ``capacity`` is
     the lock's number of permits.
     """
-    # Find the lock requests that could have blocked `claim`. In a fair (FIFO) queue, those are all requests ahead of
-    # it. Otherwise, only the lock's holders count.
+    # A lock request has to wait for the lock's current holders. If the lock is fair (FIFO), it also has to
+    # wait for all earlier requests.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
-    # Add up the permits of the competing lock requests. If too few are left for `claim`, it cannot have held the lock.
+    # The lock request `claim` must have been waiting if too few permits were free. For example, it needed 2 of a
+    # semaphore's 3 permits, but others had already taken 2.
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
 
 
@@ -83,8 +83,8 @@ def _evictions(events: list[Event]) -> Iterator[Event]:
     """Yield a "lost" event for each holder that a fault-injection test evicted, that is, removed from
     the lock's queue by force.
     """
-    # The test's log entries for acquiring a lock, indexed by request id. Fencing tokens would not work as the index:
-    # with several Redis servers, a request's token can still change.
+    # Maps the id of each lock request to its logged acquisitions. Do not use the fencing token as the key, because a
+    # Redis quorum can revise a request's token.
     owns: dict[Name, list[Event]] = {}
     ends: dict[Name, float] = {}
     ttl_s = math.inf
@@ -166,8 +166,8 @@ def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
             if first == last:
                 yield {**event, "key": f"{key} ({first})"}
             else:
-                # The test wiped the servers' data while this operation was running. We cannot tell which came first, so
-                # yield a copy of the operation for each side of the wipe.
+                # This operation overlapped with a deliberate wipe of the database. It may have acted on the old data or
+                # on the new data, so list it under both.
                 overlap.add(event["id"])
                 for number in range(first, last + 1):
                     yield {**event, "key": f"{key} ({number})", "id": f"{event['id']} ({number})"}

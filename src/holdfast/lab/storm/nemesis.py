@@ -175,12 +175,10 @@ class Nemesis:
         # may still hold locks then.
         self._fault("leave", member.name)
         member.send("finish")
-        self._after(self.crew.target.expiry_s, member, lambda: self._end_leave(member))
+        self._after(self.crew.target.expiry_s, member, lambda: self._restart_after_exit(member))
 
-    def _end_leave(self, member: MemberProcess) -> None:
-        """Replace the worker process ``member`` with a new one, after a fault-injection test has asked it to exit. Kill
-        it first if it is still running.
-        """
+    def _restart_after_exit(self, member: MemberProcess) -> None:
+        """Restart the worker process ``member``, which was told to exit. Kill it first if it has not exited yet."""
         self.crew.kill(member)
         self._replace(member, "leave")
 

@@ -130,8 +130,8 @@ class Recorder:
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # The log must show a request before each acquisition of a lock. This lock was assigned to the client
-            # without a request, so log one now.
+            # The test's checks expect to find a request in the event log before each acquisition of a lock. No request
+            # was logged for this lock, so add one now.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state

@@ -146,8 +146,8 @@ def _observed_expiry_s(ttl_s: float) -> float:
     This is for engines such as S3, which cannot expire leases. There, a waiting client uses its own clock to
     decide that a lease has expired.
     """
-    # Waiting clients detect an expired lease themselves, by watching it go unrenewed for one TTL. At worst they start
-    # watching one TTL late, hence the factor 2.
+    # A waiting client may notice a dead lock holder's last renewal up to one TTL late. It then waits another TTL before
+    # it treats the lease as expired. So the worst case is two TTLs.
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 

@@ -164,11 +164,10 @@ class NodeList:
             self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Return the servers that were read from a configuration file, bundled with the file's ``options``. Call this
-        after reading the whole file.
+        """Return the parsed contents of a configuration file: the servers in this list, plus the settings ``options``.
 
-        Raise `Misuse` if there are no servers, citing the file position ``at``. Also raise it if the weight is filled
-        in for some servers but left blank for others.
+        Raise `Misuse` if the list is empty, with ``at`` as the error's position in the file. Also raise it if the
+        file's "weight" field is filled in for some servers but blank for others.
         """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")

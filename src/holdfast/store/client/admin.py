@@ -78,17 +78,18 @@ class StoreAdmin:
         partitions: int = PARTITIONS,
         adopt: bool = False,
     ) -> StoreAdmin:
-        """Create a key-value store on the servers ``nodes``. The list of servers is saved on the engine that
-        ``client`` is connected to.
+        """Create a key-value store that keeps its data on the servers ``nodes``. The list of those servers is saved
+        separately, on the lock server that ``client`` is connected to.
 
-        All servers must answer, and none may belong to another store. If the creation fails, you can try again, with
+        All ``nodes`` must answer, and none may belong to another store. If the creation fails, you can try again, with
         the same servers or with others.
 
-        Pass ``adopt=True`` to register an existing store instead, and keep its data. The server names and the settings,
-        such as ``replicas`` and ``partitions``, must be the same as before. This is useful if the list of servers:
+        To register an existing store and keep its data, pass the keyword argument ``adopt=True``. The server
+        names and the settings, such as ``replicas`` and ``partitions``, must be the same as before. This is
+        useful if the list of servers:
 
         - was lost,
-        - should move to another engine, or
+        - should move to another lock server, or
         - has been hard-coded in programs until now.
         """
         map = StoreMap(name, secrets.token_hex(8), servers_of(nodes), replicas, write, read, partitions)

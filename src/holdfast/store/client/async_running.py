@@ -81,8 +81,10 @@ class AsyncRunningStore(StoreClientState):
     # servers of the key-value store.
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Run ``operation``, such as a health check, on the servers of the key-value store, and return its result. The
-        time limit is `BACKGROUND_S` seconds.
+        """Run one maintenance task, such as a health check of the Redis servers, and return its result.
+
+        ``operation`` is the task, written as a generator that yields the requests to send. The time limit is
+        10 seconds (`BACKGROUND_S`).
         """
         return await self.link.run(operation, monotonic() + BACKGROUND_S)
 

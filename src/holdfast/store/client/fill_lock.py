@@ -43,10 +43,10 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return how many seconds to wait for a lock after a cache miss, or None to compute the value without locking.
+    """Return the timeout in seconds, at most ``wait_s``, for trying to take a lock that prevents cache stampedes.
 
-    The first wait is short, and never longer than ``wait_s``. While the lock server is down, the result is None, except
-    for an occasional 0 to test whether it is back.
+    While the lock server is down, return None, meaning "skip the lock". Now and then return 0 instead, to test
+    whether the server is back.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:
@@ -81,8 +81,8 @@ class _Wait:
         """
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # The attempt to acquire the lock failed long before its timeout. That means the caller already holds the
-            # lock, and would be waiting for itself.
+            # Acquiring the same lock twice fails at once, without waiting for the timeout. The last attempt failed that
+            # quickly, so the caller must already hold this lock.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):

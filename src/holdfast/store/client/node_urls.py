@@ -72,8 +72,8 @@ async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[st
     # Tell every server that the configuration has a new version, so that it can alert clients that use the old one. An
     # empty write does this, because every write carries the version in `map.origin`.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # A server that was moved to a new address may lack the last writes that went to its old address. Mark it as out of
-    # date, so that it gets those writes from the other replicas.
+    # An operator may have moved a Redis server by copying its data to a new machine. Writes made after that copy are
+    # missing there. So make each moved server catch up from the other replicas.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)

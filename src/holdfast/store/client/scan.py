@@ -76,8 +76,8 @@ class KeyScan:
         # (groups of keys) to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        # The keys to skip for the rest of this key listing, so that none is listed twice. A key is added when its
-        # replicas disagree, because the listing then picks the newest version right away.
+        # Keys that this scan has already dealt with. It skips them when it finds them again on another replica, to
+        # avoid listing a key twice.
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -112,11 +112,11 @@ class KeyScan:
         return KeyPage(self._listed(found, later))
 
     def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
-        """Return the keys in ``found``, a page from one server, that belong in a listing of all keys. Leave
-        out deleted and expired keys.
+        """Return which of the keys in ``found`` a scan should report. Leave out deleted keys,
+        expired keys and duplicates.
 
-        To avoid duplicates, also leave out keys that the remaining servers will list. ``later`` has those
-        servers' copies of each key.
+        The scan visits the servers one by one. ``found`` has records from the current server. ``later`` has the same
+        keys' records from the servers still to come.
         """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
@@ -190,10 +190,10 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Return the metadata that other replicas have for each key in ``found``.
+        """Look ahead for duplicates during a scan that visits several servers in turn.
 
-        Listing all keys visits the servers one by one, and only those not yet visited are asked here. The caller thus
-        learns which keys will turn up again, and can avoid duplicates.
+        ``found`` has the keys just read from the current server. Ask the servers still to come for the same keys, and
+        return their records, without the values.
         """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:

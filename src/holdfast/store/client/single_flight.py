@@ -84,9 +84,8 @@ class SingleFlight:
             while not acquired:
                 left_s = until - monotonic()
                 acquired = found.lock.acquire(timeout=min(max(0.0, left_s), RECHECK_S))
-                # The lock only keeps several threads from computing the same value. Stop waiting for it on
-                # timeout, or if another thread's computation has failed. Otherwise the threads might queue
-                # up just to fail one by one.
+                # After a cache miss, threads wait in line while one of them computes the value. If that thread fails or
+                # takes too long, stop waiting. The caller then computes the value itself.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield
@@ -122,8 +121,8 @@ class AsyncSingleFlight:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(min(left_s, RECHECK_S)):
                         acquired = await found.lock.acquire()
-                # The lock only keeps several tasks from computing the same value. Stop waiting for it on timeout, or if
-                # another task's computation has failed. Otherwise the tasks might queue up just to fail one by one.
+                # After a cache miss, tasks wait in line while one of them computes the value. If that task fails or
+                # takes too long, stop waiting. The caller then computes the value itself.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield

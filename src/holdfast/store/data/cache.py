@@ -68,10 +68,11 @@ class ValueCache:
 
         The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
         """
-        # `names` are the key's replicas. `others` is empty unless the key is moving to other servers.
+        # A key normally has just one set of replicas. While the store is being rebalanced, it may have a second set,
+        # which ends up in `others`.
         (names, *others) = map.sets(map.partition(key))
-        # Do not cache a key if this client could miss a change to it. That can happen while the key is moving, or if
-        # too few of its replicas send this client invalidation messages.
+        # Caching a value is safe only if this client will be notified when it changes. That is not guaranteed during
+        # rebalancing, or if the client is subscribed to too few of the key's replicas.
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
         ticket = object()

@@ -84,10 +84,10 @@ def client_writer(random: float) -> int:
 
 
 def copy_writer(random: float) -> int:
-    """Return a writer ID for a bulk import, given a ``random`` number from 0 to 1.
+    """Return a low tie-breaking number for a write that imports data, for example from a backup.
+    ``random`` is a number from 0 to 1.
 
-    Among concurrent writes of a key, the highest ID wins. Imports get IDs below `COPY_WRITERS`, so they lose to
-    applications, which get the higher ones.
+    Ordinary writes get higher numbers, so they win if they change the same key at the same time.
     """
     return int(random * COPY_WRITERS)
 

@@ -80,12 +80,12 @@ class WriteReply(NamedTuple):
     # The state of the replying server: SERVING (up to date), BEHIND (missed writes) or EMPTY (lost its data).
     state: str
     # The outcome for each key in the write request:
-    # - `KEPT`: the server stored the value.
-    # - `NEWER`: the server already has a newer value. This counts as success.
-    # - `FENCED`: the server rejected the write as outdated.
+    # - `KEPT`: success. The server stored the value.
+    # - `NEWER`: success, as if the value had been stored and then overwritten. A later write arrived first.
+    # - `FENCED`: failure. A client has set a minimum version for the key, and this write is below it.
     outcomes: Sequence[str]
-    # One entry per key in the write request. If the value was not stored, the entry is the version number that a retry
-    # has to exceed. Otherwise it is None.
+    # For each key that the client tried to write, None if the value was stored. Otherwise the key's highest version on
+    # this server, so that the client can retry with a higher one.
     highest: Sequence[WriteStamp | None]
 
 
@@ -191,8 +191,8 @@ class ProbeReply(NamedTuple):
     run_id: str
     # The server's error message if it currently rejects writes, and otherwise empty.
     refuses: str = ""
-    # The server's uptime, or None if not reported. Only an uninitialized server reports it, because a short uptime
-    # suggests that a restart may have wiped its data.
+    # The server's uptime, or None if not reported. It helps to tell whether a server is empty
+    # because it has just restarted.
     up_ms: int | None = None
     # The Redis server's eviction policy, such as "allkeys-lru". Empty if it never evicts keys, or if the client
     # did not ask for the policy.
@@ -393,10 +393,10 @@ class Round(NamedTuple):
 
 
 class FetchNewMap(NamedTuple):
-    """A request that a read or write yields when it learns that the client's list of servers is outdated. ``epoch`` is
-    the version of the newer list.
+    """A message from the store's protocol code to its networking code, meaning "reload the list of servers". ``epoch``
+    is the newer version of that list that a server has reported.
 
-    The client reloads the list and sends it back. If loading fails, it sends back the old list.
+    The answer is the new list, or the old one if loading fails.
     """
 
     epoch: int

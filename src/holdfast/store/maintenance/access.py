@@ -118,10 +118,11 @@ async def all_pages(
 ) -> None:
     """Process all records on one server in batches, for example to copy them to other replicas.
 
-    ``page(cursor)`` builds the requests for one batch, and the client ``access`` sends them. ``counts`` collects
-    statistics. ``between()`` is awaited after each batch.
+    ``page(cursor)`` builds the requests for one batch, and the client ``access`` sends them.
+    ``counts`` collects statistics.
 
-    ``effort`` is the fraction of time spent working rather than sleeping, such as 0.25.
+    Two keyword arguments are required. ``between`` is a callback to await after each batch. ``effort`` limits the load:
+    0.25 means sleeping for 75% of the time.
     """
     cursor = 0
     while True:

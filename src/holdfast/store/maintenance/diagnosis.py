@@ -185,13 +185,12 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         markers = {name: marker for name, marker in markers.items() if name not in evicting}
         unusable |= evicting
     if map.is_static and not markers and not served:
-        # Servers that have only just started may be empty because they crashed. `young` is how many milliseconds to
-        # wait before treating them as new.
+        # A server without any data may be unused, or may just have lost its data in a restart. Work out how many more
+        # milliseconds to wait before assuming that the servers are unused.
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # It is not safe to create a new store yet. A server that has only just started may have lost an existing
-            # store's data. A silent or unusable server may mean a typo in the server list. So do not initialize the
-            # empty servers (`blank`). Once initialized, they would reject a corrected list.
+            # Some server is down, misconfigured or freshly restarted. That may point to a wrong address or to lost
+            # data. So do not initialize the empty servers (`blank`) yet, because that step is hard to undo.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -220,11 +219,10 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Find the replicas that have missed a write without knowing it. For each, yield a maintenance task that
-    will mark it as out of date.
+    """Yield a repair task for each server that reports being up to date, although a write to it has failed.
 
-    ``replies`` and ``markers`` are what the replicas reported in a health check. ``ages`` has the milliseconds since
-    each was last up to date. ``history`` has the missed writes that this client noticed.
+    ``markers`` has the servers' reports. ``replies`` shows writes failing now, and ``history`` shows earlier failures.
+    ``ages`` has the milliseconds since each server was last in sync.
     """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
@@ -252,10 +250,10 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 
 
 def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the replica ``name`` is so stale that its data should be discarded and copied afresh.
+    """Return whether the server ``name`` is so stale that it should be wiped and refilled from other replicas. It must
+    lag behind those replicas by more than `TOO_OLD_MS`.
 
-    It was last up to date ``age_ms`` milliseconds ago, and ``ages`` has the same figure for every server. It is too
-    stale if servers that are over `TOO_OLD_MS` fresher can replace all its data.
+    ``age_ms`` is the time since it was last in sync. ``ages`` has that time for every server.
     """
     # Discarding a stale server's data must not destroy the last copy of a key. So first find the servers that still
     # have their data and are much more up to date.
@@ -280,16 +278,17 @@ def counts(marker: NodeMarker | None) -> bool:
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose source servers for copying data to the server ``name``, from among the replicas ``names``.
+    """Choose which of the replicas ``names`` to read, so that together they have every acknowledged write. For example,
+    if writes go to 2 of 3 replicas, any 2 will do.
 
-    Choose enough of them to include every acknowledged write. Return None if too few are up and intact, according to
-    the health reports in ``markers``.
+    Never choose ``name``, the server that will receive the data. Return None if ``markers``
+    shows too few healthy replicas.
     """
-    # Data can be copied only from replicas that are up and have not lost their own data. The
-    # function `counts` tests for that.
+    # Keep only the replicas that count towards a quorum: those that are up and have not lost their data.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
-        # A store that is used as a cache may lose writes, so it can copy from however few replicas are left.
+        # If `strict` is off, the store is only a cache and does not promise to keep every write. So it needs no
+        # minimum number of replicas.
         return others
     return others[: map.covering] if len(others) >= map.covering else None
 

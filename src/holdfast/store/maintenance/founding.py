@@ -55,12 +55,13 @@ NO_HISTORY = NodeHistory({}, (), {})
 
 
 def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: NodeHistory) -> list[str]:
-    """Return the names of the servers that lost their data, and were then wrongly initialized as brand-new servers.
+    """Return the names of the servers that report being brand-new, although this client has seen them in use. They
+    must have lost their data.
 
-    Losing data changes a server's ID. So compare the current IDs in ``markers`` with the earlier ones in ``history``.
+    ``markers`` has the servers' current reports, and ``history`` has what this client saw earlier.
     """
-    # Look for wiped servers that were wrongly initialized as new. That can happen only with a hard-coded server list
-    # (`is_static`), and matters only if the store must not lose data (`strict`).
+    # Clients with a hard-coded server list (`is_static`) automatically create a new store on empty servers. That can
+    # hide a data loss. Check for such a loss only if the store promises to keep its data (`strict`).
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -81,11 +82,10 @@ def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many milliseconds to wait before creating a new key-value store on empty servers, given
-    their uptimes in ``replies``.
+    """Return how many milliseconds to wait before creating a new store on empty servers. ``replies`` has their uptimes,
+    which must first reach `FOUNDING_MS`.
 
-    A server that has just started may be empty because it crashed. Waiting gives the clients of an existing store
-    time to detect that data loss.
+    A server that has just started may be empty because it crashed. Creating a store at once could hide that data loss.
     """
     if not (map.is_static and map.strict):
         return 0
@@ -94,10 +94,12 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Classify an empty server: `NEW` if it was never used, or `RETURNED` if it has presumably lost its data.
+    """Return the likely reason why a server of the key-value store is empty: `NEW` (never used) or `RETURNED`
+    (came back without its data).
 
-    ``served`` says whether the key-value store has been in use before. ``map`` is the store's configuration.
+    Assume that data was lost if ``served`` is True, meaning that the store has been in use before. ``map`` is
+    the store's configuration.
     """
-    # `RETURNED` flags a server as having lost its data. That matters only if the store promises to keep its data
-    # (`strict`), and not if it is just a cache.
+    # If a store has been used before, an empty server has presumably lost its data. With `strict` off, the store is
+    # only a cache and can ignore that loss.
     return RETURNED if served and map.strict else NEW

@@ -81,8 +81,6 @@ class StoreMaintainer:
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
         # `effort` throttles repairs of replicas: with 0.25, a repair works for a quarter of the time.
         check_effort(effort)
-        # With `founds=False`, this worker only maintains an existing key-value store, and never
-        # creates one on empty servers.
         self._access, self._effort, self._may_create_store = access, effort, founds
         self.counts = RepairCounts()
         self.closing = self._runs = False
@@ -104,9 +102,9 @@ class StoreMaintainer:
         Quick fixes are made right away. For example, the store is created if all its servers are new. Slow work, such
         as copying data, is left to background maintenance.
         """
-        # Check the servers' health. If all are empty and have only just started, they may have crashed and lost their
-        # data. Give other clients a few seconds to detect that, before creating a new store on them.
         await self.round()
+        # Servers that have only just started may be empty because they crashed. Creating a new store on them would hide
+        # that data loss. So wait a few seconds, in case a client that used them earlier marks them as wiped.
         until = self._access.now() + 2 * SETTLE_S
         while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
             await self._access.sleep(self.diagnosis.young_ms / 1000)
@@ -205,8 +203,8 @@ class StoreMaintainer:
                 # The Redis server `name` may silently evict keys when its memory is full, so move it to the
                 # back of the order for reads.
                 health.set_aside(name, 3 * PROBE_S)
-                # Warn that this Redis server may evict keys. Admin commands, for which `_may_create_store` is False,
-                # show that in their own output instead.
+                # `_may_create_store` is False only in admin tools. Those tools print their own warning that Redis may
+                # evict keys, so do not log a second one.
                 if self._may_create_store:
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
@@ -257,8 +255,8 @@ class StoreMaintainer:
                 need.detail,
             )
         elif need.what == FOUND:
-            # Create a new key-value store on empty servers. Other threads can write to it at once. So first remember
-            # that the servers are in use, or this client could later mistake a wiped server for a new one.
+            # Start a new store on empty servers. Remember them as used before they accept any write. Otherwise a server
+            # could accept a write, lose it in a crash, and still pass for unused.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -311,8 +309,8 @@ class StoreMaintainer:
         """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # The server `name` has missed writes, and the backlog that another server kept for it may lack some of
-            # them. So mark `name` as out of date, to trigger a full repair.
+            # Other servers save the writes that the server `name` misses, but only on a best-effort basis. So besides
+            # replaying those writes, flag `name` for a full repair.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
@@ -341,9 +339,10 @@ class StoreMaintainer:
         copy, its ID changes, and it stays out of service.
         """
         access, map, before = self._access, self._access.map, self.diagnosis
+        # A server that did not answer the last health check has no entry in `ages`. The default of 0 skips that server.
         if before.ages.get(name, 0) <= CLAIMED_MS:
-            # Another client seems to be restoring this server already: its last heartbeat, whose age is in `ages`, is
-            # recent. A server that did not answer the health check is not in `ages`, and is skipped too.
+            # A client sends heartbeats while it copies data to an empty server. The last heartbeat is recent, so leave
+            # the job to the client that sent it.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:

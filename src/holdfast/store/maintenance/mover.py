@@ -165,8 +165,8 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # Clients that still use the old server list must be shut out. A server rejects them once it is told of the new
-        # list. `needed` is how many replicas must be told, so that the rest are too few for a quorum.
+        # A server that has the new configuration rejects clients that still use the old one. Enough servers must do so
+        # to deny those clients a quorum. With 3 replicas and a quorum of 2, `needed` is 2.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -254,8 +254,8 @@ class DataMover:
 
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
-        # Migrate data only from servers that know the current configuration version (`epoch`). The others still accept
-        # writes from clients that are unaware of the migration, and those writes might never be copied.
+        # Leave out servers that have not received the latest configuration version (`epoch`). They cannot tell that a
+        # client is outdated, so they may still accept writes that belong on other servers.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
@@ -285,10 +285,11 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Plan a data migration: for each partition in ``pending``, choose the servers to copy from and to.
+    """Return a `CopyJob`, a plan for rebalancing. It lists the source and target servers for
+    each partition in ``pending``.
 
-    ``map`` lists each partition's old and new servers. ``markers`` has the health report of each reachable server.
-    ``random`` is the random number generator for the returned job.
+    ``map`` has each partition's old and new servers. ``markers`` shows which servers are healthy. ``random`` is used
+    later, to break ties between concurrent writes.
     """
     # If too few of a partition's servers are available, it is left out of this copy plan, and has to move later.
     sources: dict[int, Sequence[str]] = {}
@@ -300,7 +301,7 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # Normally a partition is copied only to the servers that are gaining it (`joining`).
+        # Rebalancing normally copies a shard of the data only to the servers that do not have it yet (`joining`).
         if not set(joining) <= set(able):
             # A server that should receive this partition is unavailable. The data must still reach a write quorum, so
             # copy it to every available replica (`able`). If those are too few, skip the partition for now.

@@ -67,11 +67,11 @@ async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Take the server ``name`` out of service until its data has been copied afresh from other replicas. ``began_as``
-    records why, for example `STALE`.
+    """Mark the server ``name`` as empty, so that its data is copied afresh from other replicas. ``began_as``
+    says why, for example `STALE`.
 
-    The server gets a new ID. If its current ID is not ``incarnation``, the request is outdated, so
-    change nothing and return False.
+    This works like a compare-and-set. If the server's ID is still ``incarnation``, it gets a new ID. Otherwise nothing
+    changes, and the result is False.
     """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
@@ -92,14 +92,14 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Put wiped replicas back into service without restoring their data, and return their names. Acknowledged
+    """Put servers that have lost their data back into service as they are, and return their names. Acknowledged
     writes may be lost for good.
 
-    ``access`` is the connection to the replicated store. ``began_as`` records why the replicas are empty: `RETURNED`
-    for data loss, or `NEW` if they were never used.
+    ``access`` is the connection to the replicated store. ``began_as`` says why the servers are empty. Pass `NEW`
+    if they never had any data.
     """
-    # `began_as=NEW` declares that the servers were never used. If that is false, clients that remember those servers
-    # will suspect an unnoticed data loss, and take them out of service.
+    # Do not pass `began_as=NEW` for a Redis server that once held data. Clients that remember using the server would
+    # know that it cannot be new, and would take it out of service.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
         # A server without metadata (`marker`) has not joined the replicated store yet. Add it now, because the

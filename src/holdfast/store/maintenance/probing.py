@@ -110,7 +110,7 @@ class ProbeMemory:
         server last missed a write. ``map`` is the store's list of servers.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # Get the time since each server last missed a write. With quorum reads (`strict`), only refused writes count as
-        # missed. A cache reads from just one server, so to be safe it counts unanswered writes too.
+        # If `strict` is off, a read may rely on a single server, so stale servers do more harm. In that case, track
+        # every write that a server failed to confirm, not just those that it refused.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

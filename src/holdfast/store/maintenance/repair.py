@@ -182,8 +182,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # A client has written this key during the repair, and replicas may now reject its version as too old to
-                # copy. Leave the key for the caller to repair separately.
+                # The value has changed since this copy was planned. Its version is also below `fence`, the lowest
+                # version that the servers accept. So do not send it, and report the key as refused.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
@@ -269,11 +269,11 @@ def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
 
 
 def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether enough servers have accepted a write that repairs one key. ``states`` has an entry for
-    each server that accepted.
+    """Return whether a write has reached a quorum of replicas, and also every server in ``targets``. ``states`` has an
+    entry for each server that accepted it.
 
-    All servers under repair, ``targets``, must accept. So must a write quorum of each replica set in ``sets``. A key
-    has two such sets while it moves to new servers.
+    ``sets`` normally holds one set of replicas. During rebalancing it holds the old set and the new
+    one, and each needs a quorum.
     """
     # Nodes that have lost their data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}

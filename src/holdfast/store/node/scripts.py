@@ -136,9 +136,9 @@ def _script(body: str) -> Script:
     return Script(_NUMBERS, _BASE, body)
 
 
-# A Lua script below reports an error by returning a list whose first item is a tag:
-# - {'-', why, detail}: the server refuses the request.
-# - {'L', data}: the stored data has the layout of another holdfast release.
+# The Lua scripts in this file run on Redis. They report an error by returning one of these lists:
+# - {'-', why, detail}: the request was refused.
+# - {'L', data}: the stored data is unreadable, because another version of holdfast wrote it in a different format.
 
 # This Lua code is the fast path at the top of the script that writes values. It handles a plain write of one value. It
 # comes before the script's helper functions, because defining those takes longer than the write itself.
@@ -290,11 +290,13 @@ end
 return kept
 """)
 
-# This script is the health check for one Redis server of the replicated key-value store.
-# KEYS[1]: the server's metadata.
-# KEYS[2]: the set of replicas for which this server has saved missed writes (hinted handoff).
+# A Lua script that checks the health of one Redis server. It also reports which other servers have writes waiting here
+# for later delivery (hinted handoff).
+#
+# KEYS[1]: this server's metadata.
+# KEYS[2]: the names of those other servers.
 # KEYS[3]: a key that never exists, for a test write.
-# ARGV[1]: the key prefix of the saved writes.
+# ARGV[1]: the key prefix of the waiting writes.
 # ARGV[2]: '1' to ask for the eviction policy.
 # Reply: metadata, time, run ID, error of the test write, uptime in seconds, eviction policy, then the names in KEYS[2].
 PROBE = _script(r"""

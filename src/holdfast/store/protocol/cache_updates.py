@@ -74,7 +74,8 @@ def update(
             # Every update of a key goes through its primary replica, `first`. Another replica has a newer value, so
             # bring the primary up to date before applying the update.
             if newest.stamp < present.fence:
-                # The primary rejects versions below its `fence`, so give the value a higher version number.
+                # For each key, a server refuses writes below a minimum version, called the `fence`. The record `newest`
+                # would be refused, so give it a higher version before writing it.
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
         else:
@@ -200,8 +201,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # Normally the write's result is unknown (None) until the server replies. But if the list of servers has changed
-        # since an earlier try, the key may have moved. Then fail the write (False).
+        # This method runs again if the list of servers (`map`) changes during a write. The key may now belong to a
+        # different server, so treat the write as rejected instead of sending it to the same server again.
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 

@@ -52,7 +52,8 @@ class ConditionalWrite:
         self.token = token
         self.expects = expects
         self.conflict = False
-        # The version numbers of this write's failed attempts. Attempts that certainly reached no replica are left out.
+        # Each attempt at this write uses a new version number. A failed attempt may still take effect, so its number is
+        # kept here. A retry can then recognize its own value.
         self._tried: list[WriteStamp] = []
 
     @property
@@ -73,10 +74,11 @@ class ConditionalWrite:
             self._tried.append(stamp)
 
     def may_replace(self, newest: Record) -> bool:
-        """Return whether this conditional write should overwrite ``newest``, the key's current record.
+        """Return whether this compare-and-set should go ahead, given the key's current record ``newest``. If the
+        comparison fails, also set ``self.conflict``.
 
-        Return False if an earlier attempt has already succeeded. If the condition fails, return False and set
-        ``conflict``. Raise `OutcomeUnknown` if another client's write hides whether an earlier attempt succeeded.
+        On a retry, return False if an earlier try turns out to have worked. Raise `OutcomeUnknown`
+        if it is impossible to tell.
         """
         if newest.stamp in self._tried:
             return False

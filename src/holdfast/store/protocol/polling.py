@@ -98,8 +98,8 @@ class PollingContext:
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
-            # Enough replicas are up for a quorum. If some others are down, use the short timeout `PARTLY_S` to fail
-            # fast. None means that the normal timeout applies.
+            # The user has asked for requests to fail fast during an outage. So if any replica is down, shorten the
+            # request timeout to `PARTLY_S`, even though a quorum is still possible. None keeps the normal timeout.
             return None if all(map(self.given_up.isdisjoint, sets)) else PARTLY_S
         # Too many replicas are down for a quorum. Give the request a very short timeout, `TRIAL_S`, just to test
         # whether they are back.
@@ -137,8 +137,8 @@ class PollingContext:
 
         A Paxos round writes such a copy to make all replicas of a key agree on its current value.
         """
-        # A record without a value is a tombstone, and is purged a fixed time after `expires_ms`. Set that to now, so
-        # that every replica keeps the new copy for the full time.
+        # Rewriting a deleted key counts as deleting it again now. Servers keep its tombstone for a fixed period after
+        # `expires_ms`, so that period starts over.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -230,11 +230,10 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Shorten the timeout of this read or write if some replicas of ``keys`` are known to be down. Do nothing
-        unless the option ``fail_fast`` is set.
+        """Avoid a long wait for replicas of ``keys`` that are known to be down, by shortening the current operation's
+        timeout. This applies only with the option ``fail_fast``.
 
-        If fewer than ``needed`` replicas are up, no quorum is possible, and this method may
-        raise `Unavailable` at once.
+        Raise `Unavailable` at once if fewer than ``needed`` replicas are up and a recent retry has failed.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)

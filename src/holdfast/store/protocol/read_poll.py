@@ -253,8 +253,8 @@ class ReadPoll(QuorumPoll):
         ``marker`` is the status that the server has just reported, including its ID. A wiped server claims to be new,
         and has a different ID from the one that this client remembers.
         """
-        # A server passes if its ID (`incarnation`) is unchanged, or if it does not claim to be new. Any other server
-        # seems to have been wiped. It is left out of quorums until a health check has examined it.
+        # Two signs together show that a server was wiped: its ID (`incarnation`) has changed, and it reports itself as
+        # `NEW`. If either sign is missing, trust the server's reply.
         if self._incarnations.get(name, marker.incarnation) == marker.incarnation or marker.began_as != NEW:
             return True
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
@@ -276,8 +276,8 @@ class ReadPoll(QuorumPoll):
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # Some replicas did not answer this read. Without overlapping quorums (`strict`), they may be the only ones with
-        # the latest value. In that case, give them one more try.
+        # If `strict` is off, the latest value may exist only on the replicas that did not answer this read.
+        # So give them one more try.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:

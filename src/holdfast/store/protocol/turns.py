@@ -45,10 +45,10 @@ class Turn(NamedTuple):
 
 
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
-    """Join the queue of clients that want to update ``key``, and wait for this client's turn. Taking
-    turns avoids write conflicts.
+    """Wait until it is this client's turn to update ``key``. Clients avoid write conflicts by queuing
+    on one of the key's servers.
 
-    The argument ``run`` supplies the deadline. Raise `Unavailable` if it passes first.
+    The argument ``run`` represents the update in progress. Raise `Unavailable` if that update times out while waiting.
     """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]

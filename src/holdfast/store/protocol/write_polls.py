@@ -160,8 +160,8 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # A replica that has been refusing writes, say for lack of memory, will probably refuse this one too. So
-            # also list it as unavailable (`away`), which makes another server keep the write for it (hinted handoff).
+            # Some replicas have been refusing writes, for example for lack of memory. In case they refuse again, save a
+            # copy of this write on another server (hinted handoff). Adding them to `away` arranges that.
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -175,10 +175,10 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Send a write even to replicas that seem to be down, if it cannot reach a quorum without them.
+        """Make sure that no write misses its quorum just because it skips replicas that seem to be down.
 
-        ``away`` maps each of these replicas to the writes withheld from it, as indexes into ``self.records``. Writes
-        that must be sent are removed from ``away``.
+        ``away`` maps each such replica to the writes that would skip it. If a write needs those replicas, move it from
+        ``away`` to the outgoing writes, ``self._sent``.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -198,9 +198,9 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # Choose a server to keep this write for the unavailable replica (hinted handoff). If no spare server is
-            # available, a cache (not `strict`) uses another replica. A cache needs the handoff, because that is how its
-            # clients learn that a replica is stale.
+            # Clients avoid reading from a replica while hinted-handoff writes are waiting for it. If
+            # `strict` is off, they depend on that to avoid stale reads. So if no spare server can hold this
+            # write, let another replica hold it.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -279,8 +279,9 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """A pair ``(record, unanimous)``. ``record`` is the newest record that the replicas returned with their Paxos
-        promises. ``unanimous`` is True if they all returned the same version.
+        """The newest value that a key's replicas have, as a `Record`, and whether they all agree on it.
+
+        Only replicas that accepted this request are considered.
         """
         newest = max(self.promised.values(), key=lambda record: record.stamp)
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())

@@ -87,7 +87,6 @@ class AsyncStoreLink:
         """Send the requests in ``step`` to their servers in parallel, as one round trip of a quorum read or write.
         Return the answers that arrive by the time ``until``.
         """
-        # The caller may ask for an updated list of servers (`FetchNewMap`), instead of passing requests to send.
         if type(step) is FetchNewMap:
             return await self._newer_map(step.epoch)
         assert type(step) is Round

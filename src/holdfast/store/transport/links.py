@@ -152,8 +152,8 @@ class StoreConnections:
         That is always the case, because a broken connection is reopened automatically.
         """
         if self._redis is not None:
-            # Read any late replies, since they show that a server is alive. `index == PROGRESS` marks a report on a
-            # transfer, and `reply` then says whether bytes came from the server.
+            # Replies to earlier requests may still be arriving, and any incoming bytes prove that a server is alive.
+            # `receive` reports such bytes as `(node, PROGRESS, True)`.
             for node, index, reply in self._redis.receive(0.0):
                 if index == PROGRESS and reply:
                     self._servers.health.mark_alive(node)

@@ -58,8 +58,8 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    # Replay the first `open` request, as if the network had delivered a duplicate late. The engine must reject it,
-    # because a second `open` has superseded it.
+    # A client must `open` a stored value before writing it, and only the latest `open` stays valid. So the server must
+    # reject a delayed duplicate of the first one.
     assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 

@@ -184,11 +184,11 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the lock request ``id`` is granted. Return whether this test client was also told that
-        others are waiting for the lock.
+        """Wait until the lock request ``id`` is granted. Return whether the server has also told the new
+        holder that others are waiting.
 
-        That notice must arrive before the grant. ZooKeeper and etcd may instead give it in the reply
-        to the first lease renewal.
+        For most servers, look for a notification sent ahead of the grant. For ZooKeeper and etcd, renew the lease
+        and check the reply instead.
         """
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:

@@ -170,8 +170,8 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
     holders.leave(THREE, "b")
     waiters.hears(ADMITTED, "c")
     holders.leave(MUTEX, "e")
-    # Request "d" must not have been granted yet. Notifications arrive in order, so wait for one that was triggered
-    # later ("f"). Then check that none came for "d".
+    # To prove that a notification was not sent, this test first waits for an unrelated, later notification. They arrive
+    # in order, so nothing earlier can still be on its way.
     waiters.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "d") not in waiters.signals
     holders.leave(THREE, "a")
@@ -204,8 +204,8 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
         evict(operator, "a")
     successor.hears(ADMITTED, "c")
     operator.leave(THREE, "e")
-    # Check that the evicted client was never told that its lock request "b" was granted. Notifications arrive in order,
-    # so first wait for a later one, about its other request "f".
+    # To prove that a notification was not sent, this test first waits for an unrelated, later notification. They arrive
+    # in order, so nothing earlier can still be on its way.
     evicted.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "b") not in evicted.signals
     assert evicted.state(MUTEX, "b") is State.GONE
@@ -248,8 +248,8 @@ def test_changes_are_announced_to_watchers_only(seats: Callable[..., Seat]) -> N
     watcher.watch(GROUP)
     member.enter(GROUP, member.claim("a", 0))
     watcher.hears(CHANGED, GROUP.address)
-    # Like a real client, the watcher reads the group's members after being told of a change. Any further notification
-    # from the engine must then be about a newer change.
+    # React to the first notification as a real client would, by reading the group's members. Then clear it, so that the
+    # test can check that the next change is announced too.
     watcher.look(GROUP)
     watcher.signals.clear()
     member.leave(GROUP, "a")

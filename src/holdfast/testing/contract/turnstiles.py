@@ -156,8 +156,8 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    # Imitate a real client: after subscribing to notifications, it renews its waiting request "d". The reply tells it
-    # whether the request was granted in the meantime.
+    # A real client that waits for a lock renews its request, in case it has missed the notification that the lock was
+    # granted. Make this test client do the same.
     larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")

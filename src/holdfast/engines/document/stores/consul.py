@@ -149,9 +149,8 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # `waits` means two things here. Our argument is true for a long poll; the pool's argument means
-            # "queue for a free connection". A long poll opens an extra connection instead of queuing, so that it
-            # does not hold up short requests.
+            # `waits` is true if the request is a long poll. A long poll must not compete with short requests for pooled
+            # connections. So we pass `not waits`, which makes a busy pool open an extra connection for it.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):

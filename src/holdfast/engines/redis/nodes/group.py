@@ -105,10 +105,10 @@ class NodeGroup(Generic[K]):
         """
 
     def connection_lost(self, node: K, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
-        """Handle the loss of the connection to the Redis server ``node``. ``unanswered`` lists the
-        requests that got no reply.
+        """Handle a broken connection to the Redis server ``node``. This is a hook for subclasses,
+        and does nothing by default.
 
-        ``generation`` is a version number of the connection. It shows whether the connection was already outdated.
+        ``unanswered`` lists the requests that got no reply.
         """
 
     def error_reply(self, node: K, generation: int, text: str) -> None:

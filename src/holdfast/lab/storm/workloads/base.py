@@ -66,10 +66,8 @@ class Workload:
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether ``key`` names one of this test workload's locks, or one of its values on the server.
-
-        Its values in ordinary files do not count. Those have no protection by fencing tokens, so they are
-        not expected to stay correct.
+        """Return whether this test's correctness checks apply to ``key``. They cover the test's own locks and the data
+        that it stores on the server.
         """
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 

@@ -90,8 +90,8 @@ class CellWorkload(Workload):
 
         The result goes into the test's event log.
         """
-        # Test how the server reacts when a former lock holder tries to open a stored value for writing. Call the
-        # engine directly, because the public API would refuse without asking the server.
+        # Ask for write access with a lease that has ended, to test how the server responds. The public API would not
+        # even send this request, so use the low-level call.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)

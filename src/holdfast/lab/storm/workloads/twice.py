@@ -37,10 +37,9 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Update a test's data once, for example by incrementing a counter. The caller holds the
-        lock, and passes its ``lease``.
+        """Perform one step of a test of fencing tokens, such as incrementing a counter, while holding ``lease``.
 
-        Subclasses must update two copies: one protected by fencing tokens, and one in an unprotected file. The file
-        shows what goes wrong without tokens.
+        Subclasses must write to the server, which checks the tokens. For comparison, they must also write to a
+        plain file, which does not.
         """
         raise NotImplementedError
