@@ -302,7 +302,7 @@ def test_the_command_founds_plans_applies_shows_and_repairs(
         done = commands.run("store", "apply", "s", "--add", add)
         assert (done.code, done.complaint) == (
             0,
-            "holdfast: done: the store s has 4 nodes now; its list of nodes is at version 3",
+            "holdfast: done: the store s has 4 nodes now (epoch 3)",
         )
         told = json.loads(commands.run("store", "status", "s", "--json").out)
         assert [node["state"] for node in told["nodes"]] == ["serving"] * 4

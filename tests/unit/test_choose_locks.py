@@ -281,7 +281,7 @@ def test_without_a_third_site_nothing_goes_on_by_itself_and_the_ways_out_are_nam
     third, others = advice.warnings
     assert "--sites 3" in third
     assert "synchronous standby" in others
-    assert "a separate lock service in each data centre" in others
+    assert "a separate engine in each data centre" in others
 
 
 @pytest.mark.parametrize(

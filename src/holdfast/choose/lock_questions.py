@@ -21,9 +21,9 @@ QUESTIONS = (
         ),
         {
             "waste": "some work is done twice, which does no harm",
-            "cell": "it corrupts data that is small enough to keep in holdfast's own lock-protected storage (a cell)",
+            "cell": "it corrupts data that is small enough to keep in a cell, holdfast's own fenced storage",
             "token": "it corrupts data, but my storage can check fencing tokens to refuse a former holder's writes",
-            "unguarded": "two holders at once would corrupt data, and my storage cannot check fencing tokens",
+            "unguarded": "it corrupts data, and my storage cannot check fencing tokens",
         },
     ),
     Question(
@@ -35,11 +35,11 @@ QUESTIONS = (
     ),
     Question(
         "sites",
-        "In how many data centres can the servers of the lock service run?",
+        "In how many data centres can the engine's servers run?",
         {
             "1": "in one",
             "2": "in two",
-            "3": "the servers can run in three or more data centres; one of those needs only a small server",
+            "3": "in three or more, of which one needs only a small server",
         },
         "1",
     ),
@@ -110,13 +110,13 @@ QUESTIONS = (
     ),
     Question(
         "prefer",
-        "If several lock services are suitable, which do you prefer?",
+        "If several engines are suitable, which do you prefer?",
         {
             "simple": "the one that needs the least additional setup",
             "fast": (
-                "the fastest service, judged by throughput if programs compete for the lock, and otherwise by latency"
+                "the fastest one, judged by throughput if programs compete for the lock, and otherwise by latency"
             ),
-            "available": "the service that survives the most faults, and is least likely to lose locks or data",
+            "available": "the one that survives the most faults, and is least likely to lose locks or data",
         },
         "simple",
         interactive=False,

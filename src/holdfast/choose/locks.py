@@ -117,10 +117,7 @@ def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
         if answers.sites == "1" or not one.servers:
             return "runs in a single data centre, so it cannot survive the loss of that data centre"
         if answers.sites == "2":
-            return (
-                "if one of two data centres is lost, the other has no majority of the servers, so it cannot go "
-                "on by itself"
-            )
+            return "cannot fail over safely with only two data centres: neither can tell whether the other is down"
         return survives("node")(one)
 
     def takeover(one: Deployment) -> str | None:
@@ -225,7 +222,7 @@ def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
         found.append(
             "if you have only two data centres, you have two options. One is manual failover to a "
             "synchronous standby; for advice on that, run again with --sites 2 --site-loss stop --survive "
-            "node. The other is a separate lock service in each data centre, guarding only the data there"
+            "node. The other is a separate engine in each data centre, guarding only the data there"
         )
     if best is None or not best.servers:
         return found

@@ -83,7 +83,7 @@ class NumberList(ParamType[list[int]]):
 @click.option(
     "--engine",
     type=URL,
-    help="Benchmark the lock engine at this URL, such as redis://host.  [default: a temporary SQLite file]",
+    help="Benchmark the engine at this URL, such as redis://host.  [default: a temporary SQLite file]",
 )
 @list_option(
     "--waiters",

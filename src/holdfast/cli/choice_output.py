@@ -46,7 +46,7 @@ def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> Non
     fewest = len(choice.refused[0].reasons)
     for one in choice.refused:
         if len(one.reasons) == fewest:
-            show_text(f"  {title(one.candidate)}, except that: {'; '.join(one.reasons)}")
+            show_text(f"  {title(one.candidate)}: {'; '.join(one.reasons)}")
     show_text("Relax a requirement, and try again.")
 
 

@@ -81,7 +81,7 @@ Exit code: 1 if nothing meets all requirements.
 def command() -> None: ...
 
 
-@command.command("lock", help=LOCK, short_help="Recommend a lock engine and lock settings.")
+@command.command("lock", help=LOCK, short_help="Recommend an engine and settings for locks.")
 @as_options(lock_questions.QUESTIONS)
 @click.option(
     "--measure",
@@ -92,8 +92,7 @@ def command() -> None: ...
     "--engine",
     type=URL,
     help=(
-        "With --measure, benchmark the lock engine at this URL, such as redis://host.  [default: a temporary SQLite "
-        "file]"
+        "With --measure, benchmark the engine at this URL, such as redis://host.  [default: a temporary SQLite file]"
     ),
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")

@@ -46,8 +46,8 @@ TLS in front of it, or forward the port by ssh.
     "--changes",
     is_flag=True,
     help=(
-        "Let users make changes from the page: evict a lock's holder, or move all data off a server of a "
-        "key-value store. They need the console's access token for this."
+        "Let users make changes from the page: evict a lock's holder, or move all data off a node of a "
+        "store. They need the console's access token for this."
     ),
 )
 @click.option("--probe", is_flag=True, help="Acquire a test lock each second, and show how long that takes.")

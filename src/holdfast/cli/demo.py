@@ -19,7 +19,8 @@ from .parameters import URL
 from .verbs import Verb
 
 HELP = """\
-Show that `holdfast each` survives faults: four workers hash the Python standard library, and two of them come to harm.
+Show that `holdfast each` survives faults: of four workers that hash the Python standard library, one is killed
+and one is paused.
 
 \b
   holdfast demo
@@ -50,7 +51,7 @@ Exit code: 1 if a check fails.
 @click.option(
     "--engine",
     type=URL,
-    help="Run the demo on the lock engine at this URL, such as redis://host.  [default: a temporary SQLite file]",
+    help="Run the demo on the engine at this URL, such as redis://host.  [default: a temporary SQLite file]",
 )
 def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
     if engine is None:
@@ -81,7 +82,7 @@ def print_event(seconds: float, recorded: int, what: str) -> None:
 
     ``what`` is the event, such as a worker being killed. ``recorded`` is the number of files hashed so far.
     """
-    click.echo(f"{seconds:5.1f} s  {recorded:6,} files finished  event: {what}")
+    click.echo(f"{seconds:5.1f} s  {recorded:6,} files done  {what}")
     sys.stdout.flush()
 
 

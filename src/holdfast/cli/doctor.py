@@ -79,7 +79,7 @@ changes nothing. docs/doctor.md explains all findings.
     multiple=True,
     metavar="NAME",
     help=(
-        "Also check the nodes of the key-value store NAME, which was created on this engine with `holdfast store "
+        "Also check the nodes of the store NAME, which was created on this engine with `holdfast store "
         "create`. Repeatable."
     ),
 )

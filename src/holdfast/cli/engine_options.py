@@ -17,7 +17,7 @@ from .output import say
 from .parameters import DURATION, URL
 
 ENGINE_HELP = (
-    "The URL of the lock engine, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
+    "The URL of the engine, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
     "read the URL from a file or an environment variable.  [default: HOLDFAST_URL, or a local SQLite file]"
 )
 NAMESPACE_HELP = (

@@ -33,8 +33,8 @@ VERBS = {
     "doctor": "Find server settings that are unsafe for locks.",
     "demo": "Run a sample job that survives workers being killed and paused.",
     "bench": "Compare the speed of queueing and polling for a lock.",
-    "choose": "Recommend a lock engine or a consistent-hashing algorithm.",
-    "storm": "Run fault-injection tests on a lock engine and its clients.",
+    "choose": "Recommend an engine or a consistent-hashing algorithm.",
+    "storm": "Run fault-injection tests on an engine and its clients.",
     "store": "Create, change and repair a store of data on many nodes.",
     "completion": "Print a shell script for tab completion of commands and options.",
 }

@@ -57,14 +57,14 @@ Plan.from_dict(…).apply(…).
     required=True,
     type=FILE,
     metavar="FILE|a,b,c",
-    help="The nodes (servers) before the change: a file that lists them, or comma-separated names.",
+    help="The nodes before the change: a file that lists them, or comma-separated names.",
 )
 @click.option(
     "--after",
     required=True,
     type=FILE,
     metavar="FILE|a,b,c",
-    help="The nodes (servers) after the change: a file that lists them, or comma-separated names.",
+    help="The nodes after the change: a file that lists them, or comma-separated names.",
 )
 @placement_options
 @click.option(

@@ -318,7 +318,7 @@ def waits(lock: Snapshot) -> str:
         return f"{text}; nobody holds it now"
     oldest = max(holding, key=lambda claim: claim.age_s)
     others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
-    return f"{text}; held by {printable(oldest.owner)} (which asked for the lock {span(oldest.age_s)} ago){others}"
+    return f"{text}; held by {printable(oldest.owner)} (asked {span(oldest.age_s)} ago){others}"
 
 
 def story(failover: Failover) -> Iterator[str]:

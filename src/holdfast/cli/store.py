@@ -82,15 +82,15 @@ for _verb in store_data.VERBS:
 )
 @engine_options
 def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int) -> None:
-    """Create a replicated key-value store on the given nodes (servers). All nodes must be reachable, and must not have
+    """Create a store on the given nodes. All nodes must be reachable, and must not have
     data of another store with the same name.
 
     To register a store that already exists on these nodes, and keep its data, use --adopt.
     """
     StoreAdmin.create(client, name, unique_nodes(nodes), adopt=adopt, **options)
     say(
-        f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; its list of nodes is "
-        "now kept in the lock engine that --engine names"
+        f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; "
+        "the engine keeps its list of nodes"
     )
 
 
@@ -123,7 +123,7 @@ def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool
 )
 @engine_options
 def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: float) -> None:
-    """Add, remove, drain or reweight the nodes (servers) of a store while it is in use, and move its data accordingly.
+    """Add, remove, drain or reweight the nodes of a store while it is in use, and move its data accordingly.
 
     Without --add, --remove, --drain or --weight, resume a change that was interrupted.
     """
@@ -138,7 +138,7 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
     if planned is not None:
         say(str(planned))
     map = admin.apply(planned, effort=effort, told=_ProgressPrinter())
-    say(f"done: the store {name} has {len(map.nodes)} nodes now; its list of nodes is at version {map.epoch}")
+    say(f"done: the store {name} has {len(map.nodes)} nodes now (epoch {map.epoch})")
 
 
 @command.command("status", short_help="Show the nodes of a store and their states.")
@@ -218,7 +218,7 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
 @static_nodes
 @engine_options
 def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[tuple[str, str], ...]) -> None:
-    """Change the URLs of a key-value store's nodes after their servers got a new address, DNS name or password.
+    """Change the URLs of a store's nodes after their servers got a new address, DNS name or password.
 
     Give each change as NODE=URL, where NODE is a name that `holdfast store status` shows. The nodes keep their
     data, and running programs switch to the new URLs. To keep passwords out of the process list, write
@@ -268,8 +268,7 @@ def _show_status(found: StoreStatus) -> None:
     map = found.map
     show_text(
         f"{printable(map.name)}: {map.replicas} copies of each key; a write waits for {map.write} nodes, a "
-        f"read for {map.read}; the node list is at version (epoch) "
-        f"{map.epoch}{'' if map.strict else '; a cache'}"
+        f"read for {map.read}; epoch {map.epoch}{'' if map.strict else '; a cache'}"
     )
     columns = ("node", "where", "weight", "zone", "state", "compared", "restart", "keeps hints for")
     table = plain_table(*columns, numbers=("weight",))

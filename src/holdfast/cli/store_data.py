@@ -113,7 +113,7 @@ def keys(store: ShardedStore, prefix: str, as_json: bool) -> None:
 @click.argument("prefix", default="")
 @_with_store
 def count(store: ShardedStore, prefix: str) -> None:
-    """Count the keys in a key-value store. With the argument PREFIX, count only the keys that begin with it."""
+    """Count the keys of a store. With PREFIX, count only the keys that begin with it."""
     click.echo(store.count(prefix))
 
 

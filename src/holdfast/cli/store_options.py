@@ -54,8 +54,7 @@ def nodes_in_file(path: str) -> Nodes:
     found = describe(path)
     if found.options:
         raise Misuse(
-            f"{path}: remove the setting {next(iter(found.options))}; for a key-value store, this file must "
-            "list only the nodes"
+            f"{path}: remove the setting {next(iter(found.options))}; for a store, this file must list only the nodes"
         )
     nodes: list[tuple[str, Server]] = []
     for name, (weight, zone) in found.nodes.items():
@@ -149,16 +148,14 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
             "--remove",
             multiple=True,
             metavar="NODE",
-            help=(
-                "Remove a node (a server) from the store, even if it is dead. This option can be given more than once."
-            ),
+            help=("Remove a node from the store, even if it is dead. This option can be given more than once."),
         ),
         click.option(
             "--add",
             type=NODE,
             multiple=True,
             metavar=NODE_FORM,
-            help="Add a node (a server) to the store. This option can be given more than once.",
+            help="Add a node to the store. This option can be given more than once.",
         ),
     ):
         decorated = option(decorated)
@@ -173,8 +170,8 @@ NODE_HELP = (
 )
 STATIC_NODE_HELP = (
     (
-        "A node (server) of the store; give this option once for every node. Use it if the store's nodes are "
-        "listed in your code, and not saved in a lock engine."
+        "A node of the store; give this option once for every node. Use it if the store's nodes are "
+        "listed in your code, and not kept by an engine."
     ),
     "Only with --node: the number of copies that the store keeps of each key.",
     "Only with --node: the number of nodes that must confirm a write.",

@@ -105,7 +105,7 @@ def _listed(known: dict[str, str]) -> str:
     default="60s",
     show_default=True,
     metavar="TIME",
-    help="Run the test for TIME on each lock engine.",
+    help="Run the test for TIME on each engine.",
 )
 @list_option("--workload", "workloads", type=NameList(WORKLOADS), help="Run only these workloads, separated by commas.")
 @list_option(
@@ -119,7 +119,7 @@ def _listed(known: dict[str, str]) -> str:
     default=5,
     show_default=True,
     metavar="N",
-    help="Start N processes that use locks.",
+    help="Start N members: processes that use locks.",
 )
 @click.option(
     "--seed",
@@ -187,7 +187,7 @@ def command(
             with target as found:
                 plan = planned(found, workloads, faults, seconds, members, seed)
                 say(
-                    f"{found.title}: {members} client processes, workloads: {', '.join(plan.workloads)}; "
+                    f"{found.title}: {members} members, workloads: {', '.join(plan.workloads)}; "
                     f"{seconds:g} s, seed {seed}"
                 )
                 place = name if name in SITES else names[len(outcomes)]
@@ -321,9 +321,7 @@ def show(outcome: StormOutcome) -> None:
         promised = [one.verdict for one in outcome.judged if one.workload == name and one.promised]
         bare = [one.verdict for one in outcome.judged if one.workload == name and not one.promised]
         kept = ", ".join(verdict.name for verdict in promised if verdict.ok)
-        click.echo(
-            f"  {name:11} workload acquired locks {outcome.acquired[name]:6,} times; these guarantees held: {kept}"
-        )
+        click.echo(f"  {name:11} {outcome.acquired[name]:6,} acquisitions; guarantees kept: {kept}")
         for verdict in promised:
             if not verdict.ok:
                 click.echo(f"    {verdict}")
@@ -331,6 +329,6 @@ def show(outcome: StormOutcome) -> None:
                     click.echo(f"      {violation.text}")
         for verdict in bare:
             if verdict.counts:
-                found = ", ".join(f"{count} {kind}" for kind, count in verdict.counts.items())
+                found = ", ".join(f"{count} × {kind}" for kind, count in verdict.counts.items())
                 click.echo(f"              for comparison, the same writes to a file without fencing: {found}")
     click.echo(f"  written to {outcome.folder}")

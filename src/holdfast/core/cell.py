@@ -66,7 +66,7 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
     """
     if claim_state.claim.weight < claim_state.turnstile.capacity:
         raise Misuse(
-            "writing to a stored value (cell) needs an exclusive lease, but this lease holds only "
+            "writing to a cell needs an exclusive lease, but this lease holds only "
             f"{claim_state.claim.weight} of {claim_state.turnstile.capacity} permits of "
             f"{claim_state.turnstile.address}; use a lock, not a semaphore or a read lock"
         )
@@ -77,7 +77,7 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
     reply = await session.call(session.engine.open(cell, fence), give_up_at)
     if reply.foreign:
         raise Misuse(
-            f"the stored value (cell) {cell!r} is protected by {reply.turnstile}, and only the holder of that "
+            f"the cell {cell!r} is protected by {reply.turnstile}, and only the holder of that "
             f"lock may write to it: acquire that lock instead of {fence.turnstile}"
         )
     if not reply.accepted:
@@ -142,7 +142,7 @@ async def _settle(
             opening.pending = None
         elif isinstance(error, Unavailable):
             raise OutcomeUnknown(
-                f"the write to the stored value (cell) {opening.cell!r} was not confirmed, so it may or may "
+                f"the write to the cell {opening.cell!r} was not confirmed, so it may or may "
                 f"not have been done: {error}"
             ) from error
         raise
@@ -189,14 +189,14 @@ async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] |
 def _stale(cell: str, fence: Fence, token: int, maybe_written: bool = False) -> StaleToken:
     if token == fence.token:
         why = (
-            f"this handle can no longer write to the stored value (cell) {cell!r}, which was opened again under "
+            f"this handle can no longer write to the cell {cell!r}, which was opened again under "
             "the same lease; use the handle from the latest open() call"
         )
     elif token == 0:
         why = f"the cell {cell!r} was deleted; open it again to create it"
     else:
         why = (
-            f"writes to the stored value (cell) {cell!r} are refused, because another holder of the lock has "
+            f"writes to the cell {cell!r} are refused, because another holder of the lock has "
             f"taken over write access with fencing token {token}; this lease has the token {fence.token}"
         )
     if maybe_written:

@@ -93,7 +93,7 @@ def permissions(node: NodeFacts) -> Finding:
             "when the file is removed or replaced, all held locks end",
             "put the file into a folder of its own, with mode 700 or 770",
         )
-    return fine("permissions", "only some users may write to the file")
+    return fine("permissions", "the file is not writable for all users")
 
 
 def space(node: NodeFacts) -> Finding:

@@ -76,7 +76,7 @@ def read_url(text: str) -> SecretUrl:
     if source == "env":
         if not (found := os.environ.get(name, "").strip()):
             raise Misuse(
-                f"the environment variable {name} has no URL in it: set it to the URL of the lock server, or name "
+                f"the environment variable {name} has no URL in it: set it to the URL of the engine, or name "
                 "another variable with env:NAME"
             )
         return SecretUrl(found)

@@ -121,7 +121,7 @@ class LeaderRunner:
         code: int | None = None
         may_run = False
         try:
-            self._tell(f"now leading {self._name} (token {term.token}): this process has won the election")
+            self._tell(f"now leading {self._name} (token {term.token})")
             self._manager.tell(status=f"leading, token {term.token}", stands_by=False)
             may_run = self._holds_off(term)
             if may_run:

@@ -71,10 +71,10 @@ class SignalHandler:
 
     @property
     def stopping(self) -> str:
-        """A message such as "stopping on SIGTERM" if a signal has told this process to stop.
+        """A message such as "received SIGTERM" if a signal has told this process to stop.
         Otherwise an empty string.
         """
-        return "" if self.stopped_by is None else f"stopping on {name_of(self.stopped_by)}"
+        return "" if self.stopped_by is None else f"received {name_of(self.stopped_by)}"
 
     def has_child_ended(self) -> bool:
         """Return whether a child process ended since the last call."""

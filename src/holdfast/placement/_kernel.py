@@ -93,7 +93,7 @@ class Ring:
 
     def _fill(self, points: list[int], owners: list[int]) -> None:
         if not points:
-            raise ValueError("a hash ring must have at least one point: add a node (server) to it")
+            raise ValueError("a hash ring must have at least one point: add a node to it")
         bits = max(1, min(20, (len(points) - 1).bit_length()))
         # After the last point, the ring begins again. So hashes beyond it belong to the owner of the first point.
         self.points, self.owners = points, owners + owners[:1]

@@ -34,7 +34,7 @@ def check_locks(app_configs: object, **_: object) -> list[Any]:
         _checks.Warning(
             f"Locks exclude only other {others}.",
             hint=(
-                "If several machines run this project, point all of them at the same lock server: set HOLDFAST = "
+                "If several machines run this project, point all of them at the same engine: set HOLDFAST = "
                 "{'URL': 'redis://…'}, or the environment variable HOLDFAST_URL."
             ),
             id="holdfast.W001",

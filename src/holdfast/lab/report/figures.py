@@ -25,7 +25,7 @@ request for the lock. For these locks it always does.
 """
 
 CAUSES = {
-    "released": "it was released",
+    "released": "the lock was released",
     "deadline": "the holder's lease expired",
     "told": "the holder learned that it had lost the lock",
     "killed": "the holder was killed",

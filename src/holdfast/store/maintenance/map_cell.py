@@ -66,10 +66,7 @@ async def load(session: Session, name: str) -> StoreMap:
     value = (await cells.read(session, address, ())).value
     map = None if value is None else StoreMap.from_bytes(value)
     if map is None or map.epoch == BEGUN:
-        raise Misuse(
-            f"there is no store {name!r} on this engine (the lock server you are connected to); create it: "
-            f"holdfast store create {name} --node URL …"
-        )
+        raise Misuse(f"there is no store {name!r} on this engine; create it: holdfast store create {name} --node URL …")
     return map
 
 
@@ -146,8 +143,7 @@ class MapCell:
         """The key-value store's saved list of servers. Raises `Misuse` if the store does not exist."""
         if self._map is None:
             raise Misuse(
-                "there is no store of this name on this engine (the lock server you are connected to); "
-                "create it: holdfast store create NAME --node URL …"
+                "there is no store of this name on this engine; create it: holdfast store create NAME --node URL …"
             )
         return self._map
 

@@ -276,7 +276,7 @@ class OperationRun:
                     raise Misuse(
                         f"the nodes of the store {map.name!r} were changed, so the node list passed to this "
                         f"client is out of date; use ShardedStore(holdfast.connect(URL), name={map.name!r}) "
-                        "instead, which loads the current list from the lock server at URL"
+                        "instead, which loads the current list from the engine at URL"
                     )
                 poll.known_epoch, poll.later_epoch = poll.later_epoch, 0
             if tries or not health.may_retry():
