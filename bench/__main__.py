@@ -79,7 +79,7 @@ class Run:
                 found = measure(part, self.effort, self.say, self.leave_out)
                 self._sections.append(report.section(found))
                 self._aims[found.engine.title] += targets.of_locks(found)
-        except Exception as error:  # one failed part must not end the whole benchmark
+        except Exception as error:  # servers and libraries raise errors of many kinds
             if not isinstance(error, NOT_HERE):
                 traceback.print_exc()
             self.failed.append(part)

@@ -177,8 +177,8 @@ def measure(rounds: int, per_round: int) -> dict[str, list[list[float]]]:
             sent.at, started = None, now()
             apis[kind].release(lease)
             awake_at = control.recv()
+            # If no notification was sent, the other process was not waiting yet, so discard the sample.
             if sent.at is not None:
-                # If no notification was sent, the other process was not waiting yet, so discard the sample.
                 times[f"wake-up, {kind}"].append(awake_at - sent.at)
                 times[f"hand-over, {kind}"].append(awake_at - started)
 

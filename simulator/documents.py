@@ -1,6 +1,6 @@
 """A simulated document database with compare-and-swap writes, and the connections of its clients.
 
-It is used to test the holdfast backend that keeps locks in such databases.
+It is used to test the holdfast engine that keeps locks in such databases.
 """
 
 from __future__ import annotations

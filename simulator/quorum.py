@@ -40,7 +40,7 @@ ADDRESSES = cast(list[RedisTarget], [_Address(f"node {number}") for number in ra
 
 
 class SimulatedQuorumEngine(QuorumEngine):
-    """The real client backend for majority-based locks, set up for use in the simulator.
+    """holdfast's real engine for majority-based locks, set up for use in the simulator.
     It needs no Redis addresses.
     """
 

@@ -91,7 +91,7 @@ class QuorumServer:
         route.carry(process, receive, self.node.run)
 
     def status(self) -> Iterator[tuple[str, str, int]]:
-        """Yield a tuple (lock name, holder's id, fencing token) for each lock that is held on this simulated server."""
+        """Yield (lock's address, holder's id, fencing token) for each lock that is held on this simulated server."""
         for key, turnstile in self.node.turnstiles.items():
             held = turnstile.held
             if held is not None and held.ends > self._time() * 1000:

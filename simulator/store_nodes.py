@@ -39,7 +39,7 @@ class StoreNodes(Backend):
     * ``wipe``: one node restarts without its data. The fault is skipped unless all other nodes have their data.
     * ``part``: all requests to one node are dropped.
     * ``turn``: one node misses writes, because requests to it are dropped. As soon as it is reachable again, a second
-    node is wiped. The missed writes thus lose another replica.
+      node is wiped. The missed writes thus lose another replica.
     * ``refuse``: a node answers reads and refuses writes.
     * ``amnesia``: all nodes restart without their data, at once or one after the other within seconds.
     """

@@ -279,8 +279,7 @@ async def change_nodes(host: Host) -> None:
 
 
 def other_nodes(host: Host, map: StoreMap) -> Servers | None:
-    """Return the nodes of the store configuration ``map``, with one random change. Return
-    None if no change is possible.
+    """Return the nodes of the store configuration ``map``, with one random change.
 
     The change adds a node, removes one, or alters a node's weight, which sets its share of the keys. The simulated
     machine ``host`` supplies the random numbers.

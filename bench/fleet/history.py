@@ -93,7 +93,7 @@ class Claims(NamedTuple):
     partitions were also spread evenly.
     """
     twice: int
-    """The number of partitions that were ever owned by two processes at the same time."""
+    """The number of partitions that two processes owned at the same time, counted from the join or death on."""
 
 
 def settled(

@@ -39,8 +39,8 @@ The Python benchmarks use up to 32 processes, but that many JVMs would take minu
 usually runs many threads that share one client.
 """
 PATIENCE_S = 40.0
-"""The seconds to wait for a Java worker process to answer. The limit is high because Redisson's fair lock stalls for 5
-s per waiter if it loses a wake-up.
+"""The seconds to wait for a Java worker process to answer. The limit is high because Redisson's fair lock stalls for
+5 s per waiter if it loses a wake-up.
 """
 MOST = 1000
 """The maximum number of threads in one Java process. Process n numbers its threads from n * MOST, so no two

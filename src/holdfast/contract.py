@@ -1,5 +1,6 @@
-"""Defines the interface that each storage engine, such as Redis or etcd, must implement. The code calls an engine an
-engine. An engine builds requests, parses replies, and opens connections.
+"""Defines the interface that each storage engine, such as Redis or etcd, must implement.
+
+An engine builds requests, parses replies, and opens connections.
 
 The interface uses three more terms:
 
@@ -10,11 +11,11 @@ The interface uses three more terms:
 All engines keep these rules, and the tests in `testing.contract` check them:
 
 * Every operation can safely be sent twice. The engine recognises a repeated lock operation by the claim's id. It
-recognises a repeated write to a cell by its operation id, together with the `open` call that allowed the write. A
-repeated `leave` gets the same reply as the first.
+recognises a repeated write to a cell by its operation id, together with the `open` call that allowed the write.
 * A delayed `enter` must not take a lock for a client that has already left. So when `leave` names a claim that the
 engine does not know, the engine remembers that claim for `TOMBSTONE_S` seconds. A client can also ask for this by
-passing ``tombstone=True`` to `leave`. An `enter` for a remembered claim is refused with the reply TOMBSTONED.
+passing ``tombstone=True`` to `leave`. An `enter` for a remembered claim is refused with the reply TOMBSTONED. A
+repeated `leave` for a remembered claim gets the same reply as the first.
 * Every operation on a queue first removes expired claims. If that makes room, waiting claims are admitted and notified.
 * The fencing tokens of a queue always increase, in the order of admission. Tokens that come from a clock increase even
 after the engine has lost its data, provided that the clock is right.

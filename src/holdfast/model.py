@@ -80,8 +80,7 @@ class Claim(NamedTuple):
     id: str
     weight: int
     ttl_s: float
-    # This is the address at which the client receives notifications. The SQLite engine also uses it to remove this
-    # queue entry when the client's process dies.
+    # The SQLite engine also uses `inbox` to remove this queue entry when the client's process dies.
     inbox: str = ""
     owner: str = ""
     payload: bytes = b""

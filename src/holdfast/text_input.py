@@ -44,8 +44,8 @@ def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
     """Read ``stream``, and yield its lines in lists, without their line endings. A list is yielded as soon as at least
     one complete line has arrived.
 
-    UTF-16 input is converted to UTF-8. Input in any other encoding is passed on unchanged, because a line may be a file
-    name with arbitrary bytes. Raise `Misuse` if a line has a NUL byte.
+    UTF-16 input is converted to UTF-8, and so is UTF-32 with a byte-order mark. Any other input is passed on unchanged,
+    because a line may be a file name with arbitrary bytes. Raise `Misuse` if a line has a NUL byte.
     """
     number = 0
     parts: list[bytes] = []

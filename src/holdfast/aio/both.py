@@ -81,7 +81,7 @@ class Both:
         """Acquire another library's lock and then a holdfast lock, in order to hold both. Return the holdfast
         lease, or None on a timeout.
 
-        The callback ``new`` takes a timeout and acquires the holdfast lock.
+        The callback ``new`` acquires the holdfast lock. Its argument is the number of seconds left of ``timeout_s``.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=True)

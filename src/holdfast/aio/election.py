@@ -90,8 +90,8 @@ class Election:
         ``to`` picks the successor, by its host or as ``host:pid``. ``stay_out_s`` asks the old leader not to run for
         election for that many seconds.
 
-        Raises `AcquireTimeout` after ``timeout_s`` seconds. A handover that has already begun still goes ahead, and the
-        process that has waited longest takes over.
+        Raises `AcquireTimeout` if no successor, or not the one named by ``to``, leads after ``timeout_s`` seconds. A
+        leader that has begun to stop its work still resigns, and the process that has waited longest takes over.
 
         The leader must handle the request, with `Leadership.on_hand_over`. The command
         `holdfast lead` does so automatically.

@@ -185,8 +185,8 @@ class RingFigures(NamedTuple):
     ideal is 1: no other keys move.
     """
     strays: float
-    """The fraction of key moves that were needless when a node was removed. A move is needless if the key
-    was not on the removed node.
+    """The fraction of key moves that were needless when the nodes changed. A move is needless if the key
+    went from one unchanged node to another.
     """
 
 

@@ -69,7 +69,7 @@ class Deployment:
     report `docs/measured/locks.md`.
     """
     setting_of: str = ""
-    """The ID of the basic server setup of which this setup is a variant, or "" if it is not a variant.
+    """The ``key`` of the basic server setup of which this setup is a variant, or "" if it is not a variant.
 
     The two differ only in configuration. For example, "Redis, syncing every write" is a variant of "redis".
     """
@@ -92,6 +92,7 @@ class Deployment:
         """Choose a lease TTL, in seconds, so that a dead holder's lock becomes free within ``takeover_s`` seconds.
 
         Return the longest TTL that achieves this, within the limits ``self.shortest_ttl_s`` and `LONGEST_TTL_S`.
+        If the lock is freed by detecting the holder's death instead, return `LONGEST_TTL_S`.
         """
         if not self.servers or self.needs_death_detection(takeover_s):
             return LONGEST_TTL_S

@@ -117,7 +117,7 @@ def _measured_locks(
     """Benchmark the lock server at the URL ``engine``. If no URL is given, benchmark a temporary SQLite database.
 
     Return updated copies of the benchmark results (``measured``) and of the description of the
-    user's setup (``answers``).
+    user's setup (``answers``). The measured server then counts as one that the user already runs.
     """
     from ..choose.measure_locks import measure
 

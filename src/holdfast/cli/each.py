@@ -314,8 +314,8 @@ def warn_of_parallel(cmd: tuple[str, ...]) -> None:
             "give the items on stdin"
             if ":" in found[0]
             else (
-                """use a shell to edit file names instead; this example removes the extension: sh -c 'f={}; echo "
-""${f%.*}"'"""
+                "use a shell to edit file names instead; this example removes the extension: "
+                """sh -c 'f={}; echo "${f%.*}"'"""
             )
         )
         say(

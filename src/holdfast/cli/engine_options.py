@@ -40,6 +40,8 @@ def engine_options(
     """Decorate a click command so that it connects to the lock server given by ``--engine`` and ``--namespace``.
 
     The command receives the connection as its argument ``client``. The connection is closed when the command returns.
+
+    A missing SQLite file is created, unless ``only_looks(options)`` returns True to say that the command only reads.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)

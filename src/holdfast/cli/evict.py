@@ -61,8 +61,8 @@ before the name, as in ``election:nightly``.
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # Evict the lock's shared holders (readers) first, because an exclusive holder has to wait for them. The server
-        # lists them separately, under the kind "shared".
+        # With `holdfast run --shared` or `-n`, processes hold a second lock, shared:NAME. If there are any, evict them
+        # instead of the exclusive lock's holder, which is only waiting for them. With --all, evict both.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:

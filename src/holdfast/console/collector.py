@@ -176,7 +176,9 @@ class StatusCollector:
         """Fetch an overview for the web console: who leads each election, which worker processes are alive, and how
         work is divided among them.
 
-        ``patience_s`` is the request timeout in seconds.
+        The first call reads every partition of the work. Later calls read only those that are changing owner.
+
+        ``lengths`` estimates the TTL of each lease. ``patience_s`` is the request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -342,8 +344,8 @@ class StatusCollector:
         # include delays on our own machine.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # Postpone the next status poll in proportion to the cost of this one. For example, if `SHARE` is 0.01, then
-            # 1 ms of work for the server means a pause of 100 ms.
+            # Postpone the next poll of the locks that no browser shows, in proportion to the cost of these requests.
+            # For example, if `SHARE` is 0.01, then 1 ms of work for the server means a pause of 100 ms.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 

@@ -123,7 +123,8 @@ async def hand_over(
     - ``to`` optionally names the next leader. Other candidates then let it go first, and are asked to
       resign if they win anyway.
     - ``stay_out_s`` is how many seconds the old leader should wait before it campaigns again.
-    - ``timeout_s`` is how many seconds to keep trying before raising `AcquireTimeout`.
+    - ``timeout_s`` is how many seconds to keep trying. After that, the request to resign is withdrawn, and
+      `AcquireTimeout` is raised.
     """
     if to is not None and not to:
         raise Misuse(

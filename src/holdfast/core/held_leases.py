@@ -290,7 +290,8 @@ class HeldLeases:
             own.ended.pop(key, None)
         if block is not None or not hasattr(lease, "_claim_state"):
             # List the lock as held until it is released, even if its lease expires first. A `with` block needs to find
-            # the lock in the list when it exits.
+            # the lock in the list when it exits. A pair of locks that `Both` holds is listed in this way too, because
+            # it has no `_claim_state` that could report its end.
             own.add(key, Acquisition(lease, block))
             return
         # List the lock as held, and subscribe to the end of its lease. The lock then drops off the list even if the
@@ -306,6 +307,9 @@ class HeldLeases:
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
         """Record that the current thread or task has finished with the lock ``key``. Raises KeyError if
         it does not hold the lock.
+
+        If a ``with`` block is ending, ``block`` is its lock object, and the acquisition that this block made is
+        removed. Otherwise ``block`` is None, and the latest acquisition is removed.
 
         Return the lock's lease, and whether the caller must now release it on the server.
         """

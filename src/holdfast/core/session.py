@@ -69,10 +69,8 @@ class Session(EngineClient):
         - ``renews`` says whether the lease is renewed automatically while the lock is held.
         - ``max_hold_s`` is the longest time that the lock may be held, in seconds, or None for no limit.
         - ``payload`` is data to store with the lock request.
-        - ``mailbox`` is a queue for notifications, such as "lock granted".
+        - ``mailbox`` is a queue for notifications, such as "lock granted". By default, a new one is created.
         """
-        # Notifications about this lock request, such as that it was granted, are queued in `mailbox`. By
-        # default, a new mailbox is created.
         runtime = self.runtime
         inbox = runtime.inbox
         id = f"{inbox}.{next(self._numbers):x}"  # This is an inlined copy of the method `new_id`.

@@ -31,10 +31,9 @@ from ..model import Turnstile
 def admitted(claims: Iterable[tuple[int, int]]) -> int:
     """Return how many clients at the front of a lock's queue can hold the lock together.
 
-    ``claims`` is the queue, with one item for each client.
+    ``claims`` is the queue, with one (weight, capacity) pair for each client. The weight is how many permits the client
+    asks for. The capacity is how many permits the lock has in total, according to that client.
     """
-    # `claims` contains a (weight, capacity) pair for each client: how many permits it asks for, and how many permits
-    # the lock has in total according to that client.
     count = load = 0
     for weight, capacity in claims:
         load += weight

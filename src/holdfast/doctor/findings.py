@@ -71,9 +71,9 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run the given configuration checks on every reachable server in ``nodes``, and return the problems found.
+    """Run the given configuration checks on every reachable server in ``nodes``, and return their results.
 
-    Each check is a function that takes one server, and returns a `Finding` or None. A problem that several servers
+    Each check is a function that takes one server, and returns a `Finding` or None. A result that several servers
     share is returned once, and lists them all.
     """
     readable = [node for node in nodes if node.says or node.unread]
@@ -107,7 +107,7 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
     """Return a list with one warning if any lock servers are unreachable, or else an empty list.
 
-    The warning's severity is "risky" if locks still work, and "unsafe" if too few servers are left.
+    Locks need ``enough`` reachable servers. The severity is "unsafe" if fewer are left, and otherwise "risky".
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:

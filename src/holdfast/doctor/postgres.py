@@ -249,9 +249,9 @@ def timeouts(node: NodeFacts) -> Finding | None:
             "timeouts",
             ", ".join(short),
             ("such a short timeout cancels healthy queries that are waiting for the disk or for a busy lock. "
-"It can also cancel renewals, and then leases are lost"),
+             "It can also cancel renewals, and then leases are lost"),
             ('set each of these timeouts to 0 (no limit) or to at least 5 s, with ALTER ROLE '
-f'"{node.says["user"]}" SET <name> = <value>'),
+             f'"{node.says["user"]}" SET <name> = <value>'),
         )  # fmt: skip
     return None
 

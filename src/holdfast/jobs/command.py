@@ -39,7 +39,9 @@ class JobCommand:
     A lone ``{}`` is replaced by up to ``batch`` lines, each as its own argument. A ``{}`` inside a longer argument
     takes one line, and ``batch`` must be 1.
 
-    Input lines are never run as shell code, not even with ``sh -c 'gzip {}'``. Spaces and quotes in them are safe.
+    No shell is started for the command, so spaces and quotes in input lines are safe. A command such as
+    ``sh -c 'gzip {}'`` is rewritten so that its shell does not run the lines as code. But ``sh -c {}`` does run them,
+    since each line is then the whole script.
 
     With ``collect``, the command's output is stored instead of printed. A command that gets several lines must then
     print one line for each, in order.

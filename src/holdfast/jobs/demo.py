@@ -50,8 +50,8 @@ PATIENCE_S = 60.0
 """How long one step may take before the demo fails."""
 
 # This shell script hashes files for the workers of `holdfast demo`. The demo controls their pace through files in the
-# folder $0. The file slow.N slows worker N down. The file gate.N blocks it after its first few runs, so that the demo
-# can kill or pause it mid-work.
+# folder $0. $1 is the worker's number N. The file slow.N slows worker N down. The file gate.N blocks it after its first
+# few runs, so that the demo can kill or pause it mid-work.
 COMMAND = """
 home=$0 me=$1 n=0; shift
 echo >> "$home/runs.$me"

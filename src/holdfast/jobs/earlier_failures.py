@@ -24,8 +24,8 @@ class ItemAction(Enum):
 class EarlierFailures:
     """The retry policy for a batch job that the user runs again after failures.
 
-    For example, a job processes a list of files and fails on one. The next run retries that file only
-    if the user lists it again.
+    For example, a job processes a list of files and fails on one. The next run retries that file, unless the user
+    gives a new list without it.
     """
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class EarlierFailures:
         """Choose which failures from a batch job's earlier runs to retry. All are retried, except those that
         ``notes`` marks as skipped.
 
-        ``state`` identifies the job's current run.
+        ``state`` identifies the job's current run. Call this only after all processes have uploaded their input.
         """
         self._unlisted = notes.left_out(state)
 

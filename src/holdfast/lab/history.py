@@ -11,12 +11,12 @@ field ``key`` is the lock's name, and ``id`` is unique to the acquisition.
 * ``queued``: the server has confirmed that the request waits in the lock's queue, with the fencing token ``token``.
 * ``gave_up``: the process stopped waiting.
 * ``own``: the process has the lock. This is written after the acquire call has returned. ``token`` is the fencing
-token, if any, and ``until`` is when the lease ends. ``claim`` is the server's id for the request. If a test evicts a
-request, it records the same id.
+  token, if any, and ``until`` is when the lease ends. ``claim`` is the server's id for the request. If a test evicts a
+  request, it records the same id.
 * ``kept``: the lease was renewed, and ``until`` is its new end.
 * ``lost``: the process no longer has the lock, for any reason, including a normal release. ``why`` is "released"
-(written before the release is called), "told" (written when the holder learns of the loss) or "deadline" (the event's
-time is the end of the lease).
+  (written before the release is called), "told" (written when the holder learns of the loss) or "deadline" (the event's
+  time is the end of the lease).
 * ``left``: the server has confirmed the release.
 
 A process really holds the lock from its ``own`` event to its ``lost`` event, and perhaps a little longer. If these
@@ -28,15 +28,15 @@ An operation on a stored value is a ``call`` event, followed by one of these:
 * ``refused``: it had no effect, because another lock holder has the right to write.
 * ``failed``: it had no effect, because of another error.
 * ``unknown``: it may have taken effect. This includes a write that raised `StaleToken` with ``maybe_written``. A call
-also counts as unknown if its process died before recording an outcome.
+  also counts as unknown if its process died before recording an outcome.
 
 The remaining events describe the test itself:
 
 * ``start``: the test's settings. ``capacity`` is the number of permits, 1 by default. It can be one number for all
-locks, or a mapping from lock names to numbers. ``stepwise`` is set if the engine passes on the right to write in two
-steps: it first blocks the old lock holder, and then admits the new one. See `checkers.stepwise`.
+  locks, or a mapping from lock names to numbers. ``stepwise`` is set if the engine passes on the right to write in two
+  steps: it first blocks the old lock holder, and then admits the new one. See `checkers.stepwise`.
 * ``killed``, ``paused``, ``resumed``: the test did this to the process ``who``. For a kill, ``at`` is just before the
-signal was sent, and ``until`` is when the process was seen to be dead.
+  signal was sent, and ``until`` is when the process was seen to be dead.
 * ``fault``, ``healed``: an injected fault began or ended. ``kind`` names the fault, and ``of`` its target.
 * ``calm``: all faults are healed, and from now on every operation must succeed.
 * ``final``: the stored state, read after ``calm``.

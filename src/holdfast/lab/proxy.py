@@ -201,8 +201,9 @@ class TcpProxy:
         self._delay_s = delay_s
 
     def heal(self) -> None:
-        """End the network faults that this proxy is injecting. Data that it has held back is delivered,
-        and new data flows normally.
+        """End the network faults that this proxy is injecting. Blocked data is delivered, and new data flows normally.
+
+        A request that was caught by `hold_back` is not delivered. Use `deliver_held` for that.
         """
 
         async def heal() -> None:

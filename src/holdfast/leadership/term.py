@@ -102,10 +102,10 @@ class LeadershipTerm:
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
         """Publish the elected leader's ``state``, such as "running", for other processes to see.
 
-        ``step`` is a short progress message. It is recorded only until the leader is ready to serve.
+        ``step`` is a short progress message for the election's history of leader changes. Pass ``serves=True`` once
+        the leader has finished starting up. Later progress messages are not recorded.
         """
         self._leadership.note("" if self._serves else step, state=state)
-        # `serves` means that the elected leader has finished starting up. Later progress messages are not recorded.
         self._serves = self._serves or serves
         self._noted.set()
 

@@ -62,8 +62,7 @@ def points_of(raw: bytes, start: int, stop: int) -> array[int]:
     """Return the positions of a server's virtual nodes on a consistent hash ring. ``raw`` is the server's name. Virtual
     nodes are numbered, and those from ``start`` to ``stop - 1`` are included.
     """
-    # `raw` is the server's name as bytes. The position of virtual node i is the XXH64 hash of that name followed by i,
-    # encoded as four little-endian bytes.
+    # The position of virtual node i is the XXH64 hash of the server's name followed by i as four little-endian bytes.
     return array("Q", (xxh64(raw + number.to_bytes(4, "little")) for number in range(start, stop)))
 
 
@@ -237,6 +236,8 @@ def fill(
 
     This stub ignores its arguments and returns None. The caller then builds the table in Python.
     """
+    # For each node, `at` has the table index at which the node starts to search for a free entry. `steps` has the
+    # stride of that search.
     return None
 
 

@@ -179,7 +179,7 @@ class Anchor(Placement):
     def _used(gone: list[int], size: int) -> int:
         # Compute the length of a list after removing the indexes in `gone`, in order. Removing the last slot shortens
         # the list. Any other removal leaves a hole, and the list then stops shrinking. For example,
-        # `_used([4, 3, 0], 5)` is 3.
+        # `_used([4, 3, 0], 5)` is 3. Shortening the list of nodes in this way changes the result of no lookup.
         for slot in gone:
             if slot != size - 1:
                 break

@@ -132,12 +132,14 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
         return ()
     stay = [name for name in old if name in new]
     left = [name for name in old if name not in new][: len(came)]
+    # The moves that delete a copy of the key come last, because the other moves may still need to read that copy.
     drops: list[str | None] = [*[None] * (len(came) - len(left)), *left]
     moves: list[Move] = []
     for target, drop in zip(came, drops, strict=True):
         # When rebalancing, it is best to copy a key from a server that will still store it afterwards (`stay`). Any
         # other source would have to put off deleting the key until all copies are made.
         sources = stay or ([drop] if drop is not None else left)
+        # If possible, copy the key from a server in the same availability zone as the target.
         zone = zones.get(target)
         near = [name for name in sources if zones.get(name) == zone] if zone is not None else []
         moves.append(Move((near or sources)[0], target, drop))

@@ -80,8 +80,8 @@ def picture(placement: Placement, shares: Balance | None = None, caption: str = 
 def change_picture(
     before: Placement, after: Placement, plan: Plan, loads: tuple[Balance, Balance] | None = None, caption: str = ""
 ) -> str:
-    """Return an SVG picture of how data moves between servers when the hash ring ``before`` is replaced by
-    ``after``. ``plan`` lists the moves.
+    """Return an SVG picture of how data moves between servers when ``before``, a hash ring or similar object, is
+    replaced by ``after``. ``plan`` lists the moves.
     """
     # `loads` gives each node's share of the data before and after the change. It is computed if omitted.
     before, after = before.copy(), after.copy()
@@ -201,6 +201,7 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
     # arc ends, together with `(old server, new server)`, or None if the keys there do not move.
     end = -1
     for step in steps:
+        # If several replicas of a hash range move, the plan has a step for each. Draw only the first of these steps.
         if isinstance(step, RangeStep) and step.first > end:
             if step.first > end + 1:
                 yield step.first - 1, None

@@ -76,7 +76,7 @@ class Scores:
     """Finds the node for a key by rendezvous hashing: each node gets a score for the key, and the lowest wins."""
 
     # In rendezvous hashing, a node's score for a key depends on the node's weight and on a hash of node and key. If all
-    # weights are equal, this class skips the scores and just compares the hashes.
+    # weights are equal, this class skips the scores and just compares the hashes. The highest hash then wins.
 
     __slots__ = ("_seeds", "_slots", "_weights", "seeds")
 

@@ -1,8 +1,8 @@
 """The read-only methods that hash rings and all similar algorithms share, such as looking up the nodes of a key, or
 computing a checksum of the configuration.
 
-Each algorithm has its own code to find a key's first node. This file does the rest for all of them. It orders the
-remaining nodes, spreads replicas over zones, and skips excluded nodes.
+Each algorithm has its own code to find a key's first node. This file spreads replicas over zones and skips excluded
+nodes for all of them. It also orders a key's remaining nodes, unless the algorithm has its own order.
 """
 
 from __future__ import annotations

@@ -51,7 +51,8 @@ def run(
     fencing token in the environment variable HOLDFAST_TOKEN.
 
     If the lease is lost, the command and its descendants are stopped. They get SIGTERM, and then SIGKILL after a grace
-    period, which ``grace_s=`` sets in seconds.
+    period, which ``grace_s=`` sets in seconds. If this process has a terminal, holdfast never signals the descendants,
+    only the command itself.
 
     The effect of a signal depends on when it arrives:
 

@@ -56,7 +56,7 @@ class HeldLock(NamedTuple):
 
 
 class RunLock:
-    """A distributed lock that ``holdfast run`` holds while it runs a shell command.
+    """A distributed lock that ``holdfast run`` holds while it runs a command.
 
     ``holders`` is how many commands may run at once, or None for no limit. ``tell`` is called with a message for the
     user if the command has to wait.
@@ -86,10 +86,11 @@ class RunLock:
         self._tell = tell
         self._is_alone = holders == 1
         # This readers-writer lock is built from a mutex and a semaphore. The mutex is the ordinary lock
-        # `client.lock(name)`. Writers keep it, while readers hold it only for a moment.
+        # `client.lock(name)`. Writers keep it, while readers hold it only for a moment. It supplies the fencing tokens
+        # for both.
         self._lock = lock_options.mutex(engine, name, {"ttl_s": ttl_s, "payload": b"" if self._is_alone else JOINING})
         # Each reader of this readers-writer lock holds some permits of a semaphore. A writer waits for the readers to
-        # finish by asking for all the permits.
+        # finish by asking for all the permits. On the engine, this semaphore is called `shared:NAME`.
         self._share: LockSpec | None = None
         if engine.weighted:
             whole = lock_options.writer(engine, name, {"ttl_s": ttl_s})

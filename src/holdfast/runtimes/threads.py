@@ -97,7 +97,8 @@ class ThreadMailbox:
 
     def __init__(self) -> None:
         # The notification queue is created lazily, and only the first element of this list is used. Two threads can
-        # thus both append a new queue, and still end up sharing the same one.
+        # thus both append a new queue, and still end up sharing the same one. A thread that gets a lock without waiting
+        # never needs the queue.
         self._queues: list[ThreadQueue[Signal]] = []
         # While a thread is blocked reading notifications from the server, other threads can call this function to wake
         # it. It is None if no such read is in progress.
@@ -155,6 +156,9 @@ class ThreadMailbox:
 class _Background(threading.Thread):
     """A thread started by holdfast. It behaves like any `Thread`, but its type lets holdfast tell it apart from
     the application's threads.
+
+    An application's thread that waits may take on the job of reading the server's notifications for all threads. A
+    thread of this class never does.
     """
 
 

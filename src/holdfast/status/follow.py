@@ -71,8 +71,8 @@ class StatusFollower:
 
     Call `look` to poll once and get the changes. The attribute ``view`` holds the latest full status.
 
-    By default, each poll reads everything whose name starts with ``prefix``. To read the status in another way, pass
-    your own function as ``see``.
+    By default, each poll reads everything whose name starts with ``prefix``, but at most `MOST_LOCKS` locks. To read
+    the status in another way, pass your own function as ``see``.
     """
 
     def __init__(
@@ -130,8 +130,8 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Subscribe to the lock server's change notifications for everything in the status report ``view``, such as
-        leader elections. Drop the subscriptions for anything that is no longer in the report.
+        """Subscribe to the lock server's change notifications for the elections, groups and sets of partitions in the
+        status report ``view``. Drop the subscriptions for anything that is no longer in the report.
         """
         if not self._session.engine.capabilities.signals:
             return
@@ -162,7 +162,8 @@ def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
     """Compare two status reports on a cluster, and return an event for each change, such as a new leader
     or a process that has left.
 
-    If ``before`` is None, everything in ``now`` is reported as new.
+    If ``before`` is None, all leaders, members and owners of partitions in ``now`` are reported as new. Past failovers
+    are not reported then.
     """
     was = before or Overview(now.at)
     found = [*_leaders(was, now), *_memberships(was, now), *_moves(was, now), *_failovers(before, now)]

@@ -123,8 +123,11 @@ async def gather(
 ) -> Overview:
     """Fetch a status report on the locks, leader elections and groups whose names start with ``prefix``.
 
+    ``prefix`` may include the kind, as in ``election:night``. If it is the full ``kind:name`` of an election or a set
+    of partitions, the stored record of that is read even if it has no members.
+
     ``most`` limits the number of locks, keeping those with the most waiters. ``patience_s`` overrides
-    the timeout of each request.
+    the timeout of each request. Raises `Unavailable` if a request is not answered in time.
 
     When polling, pass the same ``lengths`` object every time. It remembers earlier results, which helps
     to spot late lease renewals.

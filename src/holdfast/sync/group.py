@@ -71,8 +71,8 @@ class Group:
         - LEFT: it has left on purpose.
         - GONE: its membership has expired.
 
-        Raise ``threshold`` to get fewer false SUSPECT events. Their probability is
-        ``10 ** -threshold``, and the default is 8.
+        A higher ``threshold`` tolerates a longer silence, and so gives fewer false SUSPECT events. At the default of 8,
+        the estimated chance that a healthy member is silent for that long is 1 in ``10 ** 8``.
 
         The iterator ends after ``timeout_s`` seconds without an event; by default it never ends. It waits through
         outages of the engine, but raises `Unavailable` if it times out during one.

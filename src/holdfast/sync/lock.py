@@ -73,7 +73,7 @@ class Lock:
             strategy = spec.strategy
             if session.held_leases.any_held():
                 # The caller already holds a lock, possibly this one. `strategy_for` raises an error if the caller would
-                # end up waiting for itself.
+                # end up waiting for itself. For a second hold of a read lock, it returns a strategy that never waits.
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
                 use = StickyUse()

@@ -60,8 +60,10 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
     """Arrange for the locks held by ``session`` to be released if this process gets SIGTERM. Without a session, only
     install the signal handler.
 
-    Only a call from the main thread can install the handler. Do nothing if the lock engine
-    detects dead processes by itself.
+    Only a call from the main thread can install the handler. So call this as soon as a client is created, because its
+    session may later be opened in another thread.
+
+    Do nothing if the lock engine detects dead processes by itself.
     """
     if engine.scope != "fleet":
         return

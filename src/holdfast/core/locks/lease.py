@@ -125,9 +125,6 @@ class _ReadAgain:
     the writer would wait for each other.
     """
 
-    # The caller holds a read lock, and is acquiring it a second time. Use `nowait=True`: queueing behind a writer would
-    # deadlock, because that writer is waiting for the caller.
-
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
             raise Misuse(

@@ -154,8 +154,8 @@ class Backoff:
 
     Backoff is the least fair strategy. A client that has waited long makes long pauses, so newer clients overtake it.
 
-    In holdfast's benchmark of one contended lock, `Backoff` had a higher throughput than `Poll`, and used half the
-    processor time. But `Queue` had ten times the throughput of `Backoff`.
+    In holdfast's benchmark of one contended lock, `Backoff` had a higher throughput than `Poll`, and a waiting client
+    used half the processor time. But `Queue` had ten times the throughput of `Backoff`.
     """
 
     first_s: float = 0.005

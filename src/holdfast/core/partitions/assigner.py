@@ -146,7 +146,8 @@ class Assigner(PartitionObserver):
         """Save the load of each partition (shard of a workload) on the server. ``loads`` maps
         partition numbers to loads.
 
-        This does not trigger a rebalancing: every partition keeps its owner.
+        This does not trigger a rebalancing: every partition keeps its owner. The version (epoch) and the history of the
+        stored assignment stay the same too.
         """
         session = self._session
         claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
@@ -195,8 +196,8 @@ class Assigner(PartitionObserver):
 
         Return whether a separate entry was also saved for each worker.
         """
-        # If there are many workers, also save each worker's task list under its own key. A worker then does not have
-        # to download everyone else's.
+        # If there are many workers, also save each worker's list of partitions under its own key. A worker then does
+        # not have to download everyone else's.
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
         await cells.put(self._session, opening, assignment.dump(), changes)

@@ -1,4 +1,4 @@
-"""Divides partitions among processes according to how much work each partition causes, moving as few as possible.
+"""Divides partitions among processes according to how much work each partition causes, and tries to move only a few.
 
 A process's *level* is the total load of its partitions divided by its weight. A partition moves from A to B only if B's
 level after the move is below A's level before it. So no move raises the highest level, and the algorithm terminates.
@@ -44,8 +44,8 @@ def balance(
     refusals: Refusals,
     loads: Sequence[float | None],
 ) -> list[int]:
-    """Assign partitions to ``workers`` so that each worker's load is proportional to its weight. Move as
-    few partitions as possible.
+    """Assign partitions to ``workers`` so that each worker's load is roughly proportional to its weight. Try to move
+    only a few partitions.
 
     Return a list with the new owner of each partition. An owner is an index into ``workers``.
 

@@ -32,7 +32,7 @@ def share_out(
     - ``former_zones`` gives each partition's last availability zone. A partition that moves stays there if possible.
     - ``refusals`` maps a partition to the workers that must not get it.
 
-    A partition that every live worker refuses gets no owner.
+    A partition that every live worker refuses gets no new owner. It can stay with an owner that is temporarily away.
     """
     places = _divide(current, former_zones, workers, refusals or {})
     # If some workers refuse parts of the workload, `_divide` may not reach a stable result in one pass. Repeat it until
@@ -93,8 +93,8 @@ def _place_refused(
     - ``present`` lists the live processes.
     - ``refusals`` maps a partition to the processes that will not take it.
     """
-    # Give this piece of work to the willing process that has the most room. If all willing processes are full, try to
-    # make room by moving a different piece elsewhere.
+    # If all willing processes are full, one of them takes the partition anyway. If possible, it passes one of its
+    # other partitions on to a process that has room.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir

@@ -84,7 +84,6 @@ def act_delay_s(rank: int) -> float:
 
     ``rank`` is 0 for the oldest process, 1 for the next, and so on. Older processes wait less, so they act first.
     """
-    # The process that joined first has rank 0, so its delay is 0.
     return RANK_S * min(rank, RANKS) + JUNIOR_S * max(0, rank - RANKS)
 
 

@@ -124,6 +124,7 @@ class LoadReporter:
         from or to None always counts.
         """
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
+        # A stored load can go missing, because an older release of holdfast may drop it. It must then be saved again.
         if any((new is None) != (old is None) for new, old in pairs):
             return True
         difference = sum(abs((new or 0) - (old or 0)) for new, old in pairs)

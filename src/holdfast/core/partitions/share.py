@@ -426,5 +426,6 @@ class ShareBase(Generic[L]):
         """Wait until this process is given a partition of the shared workload, or must give one up. Return that event,
         or None if the deadline ``until`` passes first.
         """
-        # As in a message queue, reading the next event also acknowledges the previous one.
+        # As in a message queue, reading the next event also acknowledges the previous one. If that event took a
+        # partition away from this process, the partition now passes to its next owner.
         return await self._callbacks.read(until)

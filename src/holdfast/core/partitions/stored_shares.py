@@ -7,8 +7,8 @@ Each entry lists the partitions of a few processes.
 Older releases of holdfast update the record but not these entries, so the entries can be outdated. Readers detect that
 from the record's version number, which rises by one whenever the record is written or opened for writing.
 
-A writer saves the version that it started from, say 7, in the entry `HEAD`. Its own write raises the version to 8. A
-reader that finds a version above 8 does not trust the entries.
+A writer saves the version that its write produces, say 8, in the entry `HEAD`. Version 9 only means that the next
+writer has opened the record. A reader that finds a version above 9 does not trust the entries.
 """
 
 from __future__ import annotations

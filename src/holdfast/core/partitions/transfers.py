@@ -51,6 +51,8 @@ class TransferTracker:
         ``moved`` lists the partitions, and ``assignment`` names their new owners. The other arguments are needed
         only to save the measurement.
         """
+        # `opening` is the handle for updating the assignment on the server. `has_shares` is True if the server also
+        # stores a separate list of partitions for each process.
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S

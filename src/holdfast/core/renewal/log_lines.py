@@ -42,7 +42,6 @@ class ClaimWarnings:
         ``message`` is a template such as "release of %s failed: %s". ``claim`` is the lock's name, and fills the first
         ``%s``. ``why`` is the reason, and fills the second.
         """
-        # `message` contains `%s` twice: for the names of the locks, and for the reason `why`.
         self._waiting.append((message, claim, str(why)))
 
     @property

@@ -38,6 +38,7 @@ class ClaimRegistry(ABC):
         self.warnings = ClaimWarnings(runtime.now)
         self._by_session = engine.capabilities.ttl_s is not None
         self._releases = BackgroundReleases(engine, runtime, patience_s, self._call_ended)
+        # The leases that have ended in this client, but whose release the server has not confirmed yet, by id.
         self.unreleased = self._releases.claims
         self.confirm_release = self._releases.confirm
         # These lock requests have changed and must be rescheduled. The dict serves as an ordered set.
@@ -180,8 +181,9 @@ class ClaimRegistry(ABC):
         # Does nothing if it was released or lost before.
         if not self.remove(claim_state):
             return
-        # Another thread may mark the lock as held just after we check `admitted`. This race is harmless, because that
-        # thread then checks for itself whether the lock was lost.
+        # Another thread may mark the lock as held at this moment, in `Session.mark_held`. That method sets `admitted`,
+        # and then checks whether the lock request was removed. We must use the opposite order: remove the request, and
+        # then read `admitted`. At least one of the two threads then sees the other's change.
         if claim_state.admitted:
             self.end_as_lost(claim_state, why)
         else:

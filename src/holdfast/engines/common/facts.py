@@ -75,8 +75,8 @@ class EngineFacts:
     engine: str
     nodes: Sequence[NodeFacts]
     says: Mapping[str, str] = field(default_factory=dict[str, str])
-    """What the servers report about the deployment as a whole, such as the size of a cluster. Maps the name of
-    each setting to its value.
+    """Facts about the deployment as a whole, such as how many Redis sentinels answer. Maps the name of each fact
+    to its value.
     """
     unread: Mapping[str, str] = field(default_factory=dict[str, str])
     """The deployment-wide settings that could not be read. Maps the name of each setting to the reason."""

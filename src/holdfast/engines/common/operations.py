@@ -70,7 +70,6 @@ def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
     The first operation gets a batch to itself, because the others may depend on it. For example, it may create an
     etcd lease that they share.
     """
-    # The first operation runs alone because it may create something that the others need, such as an etcd lease.
     yield operations[:1]
     for start in range(1, len(operations), AT_ONCE):
         yield operations[start : start + AT_ONCE]

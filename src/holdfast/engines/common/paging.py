@@ -9,9 +9,9 @@ from collections.abc import Sequence
 def names_after(names: Sequence[str], start: str, most: int) -> tuple[Sequence[str], str]:
     """Return one page of the sorted list ``names``, and the ``start`` for the next page.
 
-    ``start`` is the last name of the previous page. ``most`` is the page size.
+    ``start`` is the last name of the previous page. ``most`` is the page size. The returned ``start`` is '' if there
+    are no more pages.
     """
-    # The page has up to `most` names that come after `start`. The second value is '' if it is the last page.
     first = bisect.bisect_right(names, start)
     page = names[first : first + most]
     return page, page[-1] if first + most < len(names) else ""

@@ -24,4 +24,6 @@ def keep_s(key: str, text: str) -> float | None:
         return SPARE_S
     if not key.startswith("queue."):
         return None
+    # Every lease renewal rewrites the lock's record. So once the longest TTL in the record has passed without a write,
+    # all its leases have expired.
     return SPARE_S + max((claim["ttl"] for claim in json.loads(text).get("claims", ())), default=0.0)

@@ -64,6 +64,12 @@ class DocumentClient:
         """Apply the function ``operate`` to a lock's queue of holders and waiters, and save the queue in the database.
 
         Return the function's result. ``turnstile`` identifies the lock, and ``until`` is the deadline.
+
+        - ``told`` is a function that extracts the statuses of this client's lock requests, by id, from that result.
+          The queue is then watched for changes to those requests.
+        - ``marks=True`` saves when this machine first saw each lease, even if the queue is otherwise unchanged. If the
+          database has no clock, later callers need that time to tell when the lease expires.
+        - Set ``is_urgent`` if other clients are waiting for this change.
         """
         yield from self._documents.prepare(until)
         key = self._key(turnstile)

@@ -74,7 +74,8 @@ class DocumentEngine:
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
             # Take the database's size limit for one record, and subtract 4096 bytes of overhead. Half of the rest is
-            # for the user's value. Base64 encoding leaves 3/4 of that half usable, which gives 3/8.
+            # for the user's value, and half for the key-value entries that are stored with it. Base64 encoding leaves
+            # 3/4 of the value's half usable, which gives 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -97,8 +98,9 @@ class DocumentEngine:
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
-                # If we will not wait for the lock, leave a timestamp in the database. Our next attempt may need it to
-                # tell whether the current holder's lease has run out.
+                # If the database has no clock, a client must watch a lease for its whole TTL to know that it expired.
+                # A caller that does not wait for the lock is gone before then. So it saves when it first saw the
+                # holder's lease, and later callers on this machine count from that time.
                 marks=nowait,
             )
             return status

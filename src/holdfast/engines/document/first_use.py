@@ -45,6 +45,8 @@ def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:
     # The key of a throwaway record, on which we test the database's compare-and-swap.
     key = f"probe.{new_id()}"
 
+    # The database's client library may resend a request whose reply was lost. The repeat then fails its version check,
+    # although the first attempt succeeded. So after each failure, read the record to see what really happened.
     def write(version: Any) -> Steps[Any]:
         text = f'{{"probe":"{new_id()}"}}'
         if (new := (yield from ask("write", key, text, version))) is not None:

@@ -33,6 +33,8 @@ class Following:
         receive: Callable[[Turnstile, Document | None], None],
     ) -> None:
         self._key_of = key_of
+        # `receive(lock, document)` is called after each change to a lock's queue. `document` is the queue's new
+        # content, or None if the queue was deleted.
         self._receive = receive
         self._followed: dict[str, Turnstile] = {}
         self._left: OrderedDict[str, Turnstile] = OrderedDict()

@@ -30,7 +30,8 @@ class Pause(NamedTuple):
 class WriteTurn(NamedTuple):
     """A request by a thread or task for its turn to update a lock's database record. ``address`` is the lock's name.
 
-    A client's threads and tasks write one at a time, to avoid compare-and-swap retries.
+    A client's threads and tasks write one at a time, to avoid compare-and-swap retries. A turn lasts until the
+    operation that requested it ends. Taking turns is not needed for correctness.
     """
 
     address: str

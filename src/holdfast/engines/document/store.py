@@ -226,7 +226,7 @@ class DocumentStore(ABC):
         """Return the database's configuration settings that matter for locks, under the names that the database uses.
 
         Implementing this method is optional. The command `holdfast doctor` prints the settings, and warns about values
-        that it knows to be unsafe.
+        that it knows to be unsafe. Its rules are in ``doctor/document.py``.
         """
         return {}
 

@@ -139,6 +139,9 @@ class ObservedTime:
     def __init__(self, clock: Callable[[], float], wall: Callable[[], float], machine: str) -> None:
         self._clock = clock
         self._wall = wall
+        # `machine` identifies this machine since its last boot. Processes with the same id share a clock, so one can
+        # continue a countdown that another started. A dead holder's lease then expires even if no single process runs
+        # for the lease's whole TTL.
         self._machine = machine
 
     def moment(self) -> QueueTime:

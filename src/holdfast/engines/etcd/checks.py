@@ -59,7 +59,9 @@ def admission_conditions(
 ) -> list[KeyCondition]:
     """Return a cheap test for whether this client now holds a lock, as a list of conditions on etcd keys.
 
-    Call this when a client ahead in the lock's ``queue`` has left. ``blocker`` is that client's key.
+    The test applies once a client ahead in the lock's ``queue`` has left. ``blocker`` is that client's key.
+    ``is_last_blocker`` is True if this client waits for nobody else. ``own`` and ``queued`` both describe this client's
+    own entry in the queue.
 
     An empty list means that there is no cheap test, and the whole queue must be read again.
     """

@@ -87,7 +87,7 @@ _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
     ("user name not found", Misuse, "{where} does not know {who}"),
     ("permission denied", PermissionDenied, (
         "{where} denied permission to {who}: the user's role needs readwrite on all keys that start with "
-"'holdfast/' (etcdctl role grant-permission ROLE readwrite holdfast/ --prefix=true)")),
+        "'holdfast/' (etcdctl role grant-permission ROLE readwrite holdfast/ --prefix=true)")),
     ("database space exceeded", EtcdFull, (
         "{where} is full and accepts no new locks: compact and defragment it, or raise --quota-backend-bytes; then "
         "run etcdctl alarm disarm")),

@@ -70,7 +70,6 @@ def _decode_size(block: bytes, at: int, prefix: int) -> tuple[int, int]:
 
     ``prefix`` is how many low bits of the first byte belong to the integer.
     """
-    # The integer begins in the last `prefix` bits of the byte at index `at`.
     most = (1 << prefix) - 1
     value = block[at] & most
     at += 1

@@ -5,7 +5,7 @@ The existing ways to talk to etcd do not suit a lock library:
 * grpcio starts threads that do not survive a fork.
 * The ``h2`` package took 0.3 ms of CPU time for each pair of requests.
 * etcd's JSON gateway takes twice as long as gRPC, and doubles the server's load. It also cannot
-add keys to an open watch.
+  add keys to an open watch.
 
 The caller passes in the bytes that it receives, and takes the bytes to send from a buffer. Each received gRPC message
 is handed to the call that it belongs to.

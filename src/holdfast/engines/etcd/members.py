@@ -44,8 +44,6 @@ class ClusterMembers:
         """Return the next request needed to set up a connection to the etcd server with the index ``member``: a login,
         then a version check. Return None if neither is needed.
         """
-        # Set up a new etcd connection one request at a time. If the URL has a user name, the login comes first. Then
-        # comes a check of the server's version.
         if self.target.user and not self.login:
             return authenticate(self.target.user, self.target.password)
         return None if member in self._supported else VERSION

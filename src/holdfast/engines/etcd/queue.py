@@ -144,7 +144,7 @@ class TurnstileKeys:
         """Mark the number ``slot`` as no longer in use by this client.
 
         A client that queues for a lock picks a random number to make its etcd key unique. It may reuse the number
-        later, unless ``reusable`` is False.
+        later. Pass ``reusable=False`` if another client has taken the number.
         """
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:

@@ -4,11 +4,11 @@ Each held or awaited lock is an etcd key. All of a client's locks with the same 
 releasing a lock then takes a single request, and one request renews all of them. The sharing needs three rules:
 
 * A new lock must last for its full TTL, but part of the shared etcd lease has already elapsed. If too little remains,
-the etcd lease is extended first. To make that rare in a busy process, the etcd lease is 25% longer than the TTL.
+  the etcd lease is extended first. To make that rare in a busy process, the etcd lease is 25% longer than the TTL.
 * A lock that is no longer renewed must go away, even while the etcd lease lives on for other locks. So the keys of
-expired locks are deleted before each extension. If nobody extends the etcd lease, all its keys expire with it.
+  expired locks are deleted before each extension. If nobody extends the etcd lease, all its keys expire with it.
 * A client can hand a lock over to another client. The key has an etcd lease of its own during the handover, and then
-moves to a lease of the new client.
+  moves to a lease of the new client.
 """
 
 from __future__ import annotations

@@ -292,7 +292,9 @@ class TurnstileOperations:
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
         # Reading the lock's whole queue is costly. Read only our own etcd key if we need no news about other clients.
-        # For example, the lock's only holder may already know that others are waiting.
+        # For example, the lock's only holder may already know that others are waiting. This also matters for a group
+        # of processes, whose queue has one entry per member. If each member read all entries, the total cost would be
+        # quadratic.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
         # An etcd watch can fail silently, so read the lock's whole queue now, and again in `claim.ttl_s` seconds.
@@ -330,7 +332,8 @@ def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen
     # cancelled. We create `own` only if neither key exists.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
     # A try-lock must not end up waiting behind another client. So it requires that nobody has asked for the lock since
-    # we last checked, at the etcd revision `seen`. For a blocking attempt, `seen` is None.
+    # we last checked, at the etcd revision `seen`. For a blocking attempt, `seen` is None. It requires instead that all
+    # clients in the queue agree on the lock's number of permits, unless the lock is a semaphore.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

@@ -131,8 +131,7 @@ class KeyWatches:
         """Start to watch the etcd key range ``keys`` from ``revision`` on, and return the watch. Changes
         are passed to ``callback``.
         """
-        # Changes are reported from `revision` on, or only new ones if that is 0. `callback` is called with new events,
-        # or with None if some may have been missed.
+        # If `revision` is 0, only new changes are reported. `callback` gets None if events may have been missed.
         new = KeyWatch(next(self._ids), keys, revision, callback, deletes_only, self._loop.create_future())
         self._watches[new.id] = new
         if self._task is None:

@@ -123,7 +123,7 @@ def _pooler(queries: _HealthQueries, pid: int) -> str:
 
     ``queries`` runs SQL on the connection to examine. ``pid`` is the result of ``pg_backend_pid()`` on that connection.
     """
-    # `pid` is the process id of the server session. Through a pooler it differs from the one that libpq reports.
+    # Through a pooler, the session's process id differs from the one that libpq reports.
     if pid == queries.connection.pg.backend_pid:
         return "none"
     try:

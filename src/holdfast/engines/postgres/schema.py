@@ -96,7 +96,7 @@ TURNS = (ENTER_IN_TURN, AWAIT_TURN, PASS_ON)
 """The statements that let a waiter block on a PostgreSQL advisory lock until the client ahead of it
 leaves the queue. See turns.sql.
 
-They do not work on a schema that the first version of holdfast created.
+A schema that the first version of holdfast created lacks the functions that they call, until `extension` upgrades it.
 """
 
 

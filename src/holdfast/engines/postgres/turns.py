@@ -136,7 +136,8 @@ class TurnWaits:
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
             # We have already sent the query that waits for the lock, but it turns out that there is nothing to wait
-            # for. Discard that query's result, or the connection's next user would receive it.
+            # for. Discard that query's result. Otherwise a later wait on this connection would read it, and could
+            # wrongly conclude that it has the lock.
             connection.finish(UNLOCK_S)
         return reply
 
@@ -157,6 +158,8 @@ class TurnWaits:
                 self._busy.append(turn.connection)
                 if self._pool.closed:
                     self._discard_busy()
+
+    # The following methods are used when this client leaves a lock's queue.
 
     def take_holder(self, call: Call) -> PostgresConnection | None:
         claim = call[1][1]
@@ -179,7 +182,7 @@ class TurnWaits:
         return PASS_ON, (*call[1], lock.queue, lock.token)
 
     # A thread that waits for a lock uses the next four methods to read PostgreSQL's answer itself, without
-    # help from a background thread.
+    # help from a background thread. They implement the protocol `SignalReading`.
 
     def begin(self, reader: object) -> bool:
         self._threads.waits = True

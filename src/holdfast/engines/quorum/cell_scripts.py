@@ -140,7 +140,11 @@ return copy(ARGV[2], ARGV[4], 5)
 """)
 
 # This script does read repair: it updates a Redis server's outdated copy of a replicated value, and returns 1 on
-# success. It refuses an update whose fencing token is older than the server's.
+# success. It refuses the update if a writer has registered on this server since the update's content was written. That
+# writer may have started from different content. The arguments are:
+#   1-4. the lock name, fencing token, lock request id and registration count of the writer to store
+#   5-7. the token, registration count and version number with which the content was written
+#   8 and up. the content
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])

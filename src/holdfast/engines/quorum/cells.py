@@ -104,9 +104,10 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
 
 
 class ChosenCopy:
-    """A cache for the newest copy of a replicated value that a client has found on any server.
+    """The copy of a replicated value that a client has chosen as its starting point for writing.
 
-    ``content`` is the copy's data, and ``newest`` is its version.
+    The client chooses the newest copy that its first attempt finds, and keeps that choice when it retries. ``content``
+    is the copy's data, and ``newest`` is its version.
     """
 
     __slots__ = ("content", "newest")
@@ -123,7 +124,7 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
     - ``size``: the number of Redis servers. A majority must agree.
     - ``keys``: where Redis stores the value.
     - ``fence``: the caller's lock and fencing token.
-    - ``choice``: a cache for the value that is read. Pass the same object again when retrying.
+    - ``choice``: remembers which copy of the value was chosen. Pass the same object again when retrying.
     """
 
     def raised(replies: Replies) -> list[int]:
@@ -189,6 +190,9 @@ def _commit(
 
     The copy with the highest token counts as the newest. So this copy wins over any unfinished write by an earlier
     lock holder.
+
+    ``newest`` identifies the copy, and ``version`` is the version number that it gets. The servers in ``lacks`` do not
+    have the copy, so they are sent its data, ``content``.
     """
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
@@ -319,7 +323,7 @@ def _catch_up(
 
     - ``size``: the number of servers.
     - ``keys``: where Redis stores the value.
-    - ``put``: the write that was missed.
+    - ``put``: the current write. The lagging servers refused it, because they had missed an earlier one.
     - ``version``: the value's version number after that write.
     - ``done``: the servers to copy from.
     - ``behind``: the servers to copy to.

@@ -40,8 +40,8 @@ they have lost their data.
 """
 
 NOT_ASKED = Unavailable(
-    "no reply from this Redis server, because the request was sent only to other servers; the server has not "
-    "failed, and needs no attention"
+    "no reply from this Redis server, because the request was sent only to other servers; this does not mean that "
+    "the server has failed"
 )
 
 _TWO = bulk("2")

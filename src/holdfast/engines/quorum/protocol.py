@@ -236,6 +236,9 @@ def leave(size: int, body: Any) -> Operation[bool]:
     return gone < majority(size)
 
 
+# The following code renews leases on a majority of the Redis servers.
+
+
 class RestoredClaim(Protocol):
     """A builder of the request that writes a held lock back to one Redis server.
 

@@ -18,13 +18,13 @@ Each lock has keys with these suffixes:
     h   the current holder; the key expires with the holder's lease
     w   a sorted set of the waiters, in order of arrival
     c   a hash with the details of the waiters
-    x   one key per client that has released the lock, so that a delayed copy of its lock request is refused
+    x   a key that a released lock request may leave behind, so that a delayed copy of that request is refused
 
 The client appends two arguments to every script call. The first says how durable the server's writes are:
 
     0   the server replies before it writes to disk, so a restart can lose writes
     1   the server writes to disk before it replies, so it loses no writes
-    2   the server used to be a replica, so it may have missed the last writes of its primary
+    2   like 1, but the server used to be a replica, so it may have missed the last writes of its primary
 
 The second is the server's current run id. If it differs from ``run``, the server has restarted or lost its data. The
 scripts then reply ``Q`` and do nothing, until the server is readmitted to the quorum.
@@ -287,7 +287,9 @@ return table.concat(replies, ' ')
 )
 
 # This script restores a held lock on a Redis server that has lost it, for example in a restart. It refuses if the
-# server has issued a higher fencing token in the meantime.
+# server has issued a higher fencing token in the meantime. The arguments are those of the script `TAKE`, followed by
+# the lock's token and a flag `strict`. With that flag, the script also refuses if the server may have issued a higher
+# token before it lost its data.
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,

@@ -178,7 +178,7 @@ def _read_config(
             unread[name] = one_line(reply.text)
         elif unwrap(reply):
             says[name] = reply[1].decode(errors="replace")
-    # If the server refused CONFIG GET, fall back on the output of INFO, which also reports some of the settings.
+    # INFO reports only three of the settings.
     for name, in_info in (("maxmemory", "maxmemory"), ("maxmemory-policy", "maxmemory_policy")):
         if name in unread and in_info in info:
             says[name] = info[in_info]

@@ -132,8 +132,8 @@ class RedisKeys:
         """Return the five Redis keys that store the queue of the lock named ``address``,
         encoded as Lua script arguments.
         """
-        # The result is not cached on purpose. This method is used to list all locks, so most
-        # names are needed only once.
+        # The result is not cached on purpose. Listing or renewing many locks calls this method for each of them. That
+        # would push the names of frequently used locks out of the cache.
         return _pack_five(self._name(address).encode())
 
     def pack_lock(self, address: str) -> bytes:

@@ -83,8 +83,9 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 def is_exclusive(turnstile: Turnstile) -> bool:
     """Return whether ``turnstile`` describes an ordinary exclusive lock, rather than a semaphore, for example.
 
-    Ordinary locks are stored in a faster format in Redis. The library's internal locks do not count, because they must
-    keep the old format for compatibility.
+    Ordinary locks are stored in a faster format in Redis, which the first version of holdfast cannot read. The
+    library's internal locks do not count as ordinary. They keep the old format, so that processes that run the first
+    version can still join a batch job or a set of partitions.
     """
     return (
         turnstile.kind == "lock"

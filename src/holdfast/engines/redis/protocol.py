@@ -21,7 +21,7 @@ MAX_RESENDS = 4
 """The maximum number of times that a Lua script call is resent.
 
 A call is resent if the Redis server does not have the script cached, or if the lock is stored in another
-format than the client assumed.
+format than the client assumed. A quick release by HDEL is also resent, as a script call, if it deleted nothing.
 """
 
 CHANNELS = "holdfast:"
@@ -155,12 +155,15 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
-    """Return which requests to repeat, because the server did not know their Lua scripts."""
+    """Return the indexes of the requests to send again, for example because the server did not know their Lua scripts.
+
+    A refused request that has a fallback is replaced by that fallback in ``bodies``.
+    """
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
-            # Different versions of holdfast store a lock differently in Redis, and this request guessed wrong. `other`
-            # is the same request for the right data format.
+            # This request guessed wrong about how the lock is stored in Redis. Either the lock has another format, or
+            # a plain HDEL was not enough to release it. `other` is the request to send instead.
             bodies[i] = other
             again.append(i)
         elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again and again[-1] == i - 1):

@@ -64,8 +64,6 @@ def first_reply(replies: Sequence[Any]) -> Any:
 class PrimarySearch:
     """Finds the primary server of a service by asking the Redis Sentinels."""
 
-    # Each search begins with the Sentinel that most recently named the right primary.
-
     def __init__(self, addresses: SentinelAddresses) -> None:
         self._addresses = addresses
         # This list is reordered after each search, so that Sentinels that named the right primary are asked first.

@@ -235,8 +235,7 @@ def trial_publish(prefix: bytes, channels: dict[bytes, str]) -> bytes:
 
     ``prefix`` is put before the command's name: ``S`` gives the sharded form, SPUBLISH.
     """
-    # This empty message only tests whether the Redis user is permitted to publish. Send it before subscribing, because
-    # a subscribed connection cannot publish.
+    # Send this command before subscribing, because a subscribed connection cannot publish.
     return pack(prefix + b"PUBLISH", next(iter(channels)), "")
 
 

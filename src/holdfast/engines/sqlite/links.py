@@ -132,8 +132,9 @@ class AsyncSqliteLink:
         self._threads.shutdown(wait=False)
 
     def abandon(self) -> None:
-        """Do nothing. This hook lets a forked child process drop inherited connections, but SQLite's files and sockets
-        were already closed before the fork.
+        """Do nothing, because the SQLite engine has its own fork handlers that close its files and sockets.
+
+        Other engines use this method to drop the connections that a forked child has inherited.
         """
 
     async def _in_thread(self, function: Callable[..., T], *args: Any) -> T:

@@ -68,8 +68,8 @@ class SqliteProcess:
         self._tokens_us = tokens_us
         self._folder = live_folder(path)
         self._database = SqliteFile(path, creates)
-        # Never take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
-        # takes the mutex to `in_own_thread`, which runs it in a helper thread.
+        # Do not take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
+        # takes the mutex to `in_own_thread`, which runs it in a helper thread. The only exception is in `close`.
         self._opening = threading.Lock()
         self._liveness_lock: LivenessLock | None = None
         self._socket: SignalSocket | None = None

@@ -205,7 +205,6 @@ def _short_path(folder: Path, extra: int) -> Path:
     ``extra`` is the number of bytes that the caller will append for the socket's file name. If ``folder`` itself is too
     long, the result is a symlink to it in a temporary directory.
     """
-    # `extra` is the length of the socket's file name, which the caller appends to the returned folder.
     if len(os.fsencode(folder)) + extra <= PATH_BYTES:
         return folder
     user = os.geteuid()  # type: ignore[attr-defined,unused-ignore]

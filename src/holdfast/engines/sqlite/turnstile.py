@@ -137,7 +137,7 @@ class TurnstileTransaction(ClaimsTransaction):
         found: list[Listed] = []
         for address in addresses:
             if not address.startswith(self.prefix):
-                # `addresses` is a sorted list of lock names. Once one lacks our prefix, all later ones lack it too.
+                # This lock belongs to another namespace. `addresses` is sorted, so all later ones do too.
                 return Page(tuple(found))
             plain = address[len(self.prefix) :]
             if is_named(plain, prefix) and (stored := self._sweep(address)) is not None:

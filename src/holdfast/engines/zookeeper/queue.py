@@ -196,7 +196,7 @@ class ClaimQueue:
         return ["!".join(self._fields[position - 1 - step]) for step in steps]
 
     def predecessor(self, name: str) -> str:
-        """Return the name of the entry directly ahead of ``name`` in a semaphore's queue.
+        """Return the name of the entry directly ahead of ``name`` in the queue of a lock or semaphore.
 
         Return '' if there is no such entry, or if its release might not free enough permits for ``name``.
         """

@@ -150,8 +150,8 @@ class ZooKeeperSession:
             threading.Thread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True).start()
             self._finish(Misuse(
                 f"ZooKeeper at {self.target.where} allows a session timeout of {granted_s:g} s at most, but "
-f"ttl_s={self.target.ttl_s:g} needs {needed_s:g} s: use a ttl_s of "
-f"{int(ttl_within(granted_s))} or less, or raise maxSessionTimeout on the server"
+                f"ttl_s={self.target.ttl_s:g} needs {needed_s:g} s: use a ttl_s of "
+                f"{int(ttl_within(granted_s))} or less, or raise maxSessionTimeout on the server"
             ))  # fmt: skip
             return
         self.exchange([Exists(f"{self.state.space}/c", None)], self._on_exists)

@@ -296,7 +296,7 @@ class TurnstileOperations:
         - ``existed``: whether the request was in the lock's queue. The tombstone records this.
         """
         state = self.state
-        # The tombstone node records that the lock request has ended, so that a delayed message cannot queue it again.
+        # The tombstone keeps a delayed message from queueing the ended lock request again.
         # An ephemeral node is enough, because ZooKeeper ignores a session's messages once the session has ended.
         tombstone = f"{parent}/{tombstone_name(claim_id, existed)}"
         steps: list[Any] = [Create(tombstone, b"", state.target.acl, EPHEMERAL)]

@@ -52,7 +52,7 @@ class ClaimWatcher:
         # This client is notified when anyone joins or leaves these locks and process groups. The keys look like
         # "lock:invoice" or "group:workers".
         self._turnstiles: dict[str, Turnstile] = {}
-        # kazoo keeps every distinct watch callback in memory, so create only one for each watched group
+        # kazoo keeps every distinct watch callback in memory, so create only one for each watched lock or group
         # of processes, and reuse it.
         self._children_callbacks: dict[str, Any] = {}
         self._node_watches: dict[str, NodeWatch] = {}  # the active watches, by the path of the watched ZooKeeper node

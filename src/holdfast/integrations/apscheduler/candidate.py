@@ -175,7 +175,8 @@ class SchedulerCandidate:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
             # Another machine has already run this scheduled job for the last time. Remove the job here, or
-            # it would run once too often.
+            # it would run once too often. A job whose next run is in the future is kept, because it is a new job
+            # that reuses an old id.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -267,8 +268,8 @@ class SchedulerCandidate:
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
         """Wind down as the leading APScheduler scheduler: start no more jobs, and save when each job last ran.
 
-        ``cell`` is the record on the server that holds those times. If another scheduler has asked to take over, also
-        wait for the running jobs to end.
+        ``cell`` is the record on the server that holds those times. If this scheduler was asked to hand over its
+        leadership, also wait for the running jobs to end.
         """
         # APScheduler holds `_jobstores_lock` while it starts due jobs and saves them. Take the lock, so that any such
         # work is finished before this scheduler stops acting as the leader.

@@ -56,7 +56,7 @@ class LastRuns:
 
     def dump(self, present: Collection[str], max_bytes: int) -> bytes:
         """Encode the last run time of each APScheduler job as JSON. Drop the oldest times if the result
-        would exceed ``max_bytes``.
+        would exceed ``max_bytes``. After a failover, a job whose time was dropped starts its schedule afresh.
 
         ``present`` has the ids of the jobs that are still scheduled. No more than `KEPT` other jobs are included.
         """

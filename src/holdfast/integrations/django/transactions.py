@@ -199,7 +199,7 @@ class _Commit:
 def _hold_of(lock: Lock) -> _Hold | None:
     """Return the object that will release ``lock`` when the current Django transaction ends, or None.
 
-    If ``with lock:`` blocks are nested, return the object for the innermost block.
+    Only ``with lock:`` blocks that are still running count. If they are nested, return the object for the innermost.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

@@ -38,8 +38,8 @@ class Team:
     def __enter__(self) -> Self:
         try:
             with interrupts_held_back():
-                # The workers start with SIGINT, SIGTERM and SIGHUP blocked and keep them blocked, because this
-                # process ends the workers itself.
+                # The workers start with SIGINT, SIGTERM and SIGHUP blocked, because this process ends the workers
+                # itself. Once it is running, a worker unblocks only SIGTERM.
                 for number in range(self._size):
                     self._start(number)
             _answers(self._pipes)

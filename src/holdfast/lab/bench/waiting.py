@@ -70,6 +70,7 @@ def measure(
     with Team(max(waiters) + 1) as team:
         for number in waiters:
             taken: dict[str, list[WaitingRow]] = {strategy: [] for strategy in strategies}
+            # The waiting strategies take turns, so that other load on the machine affects them all alike.
             for strategy in rounds * list(strategies):
                 make = functools.partial(HoldfastContender, url, namespace, next(names), STRATEGIES[strategy])
                 with team.contenders(number + 1, make) as crew:

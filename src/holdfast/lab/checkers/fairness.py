@@ -4,9 +4,9 @@ to engines that promise it.
 Request B has unfairly overtaken request A if all of these are true:
 
 * A came first: the server had confirmed A's place in the queue (a ``queued`` event) before B's
-client asked for the lock.
+  client asked for the lock.
 * B got the lock while A still waited, and this blocked A. On a semaphore, A counts as blocked if the requests that
-overtook it left too few permits for it.
+  overtook it left too few permits for it.
 * A finally got the lock with the same fencing token that it had in the queue.
 
 A different token means that A had lost its place, because its process was paused or the server lost its data. Such

@@ -6,7 +6,7 @@ reply. The module `order_search` looks for such an order. Operations that did no
 * Unknown outcome, or the process died: the operation may take effect at any time after its call, or never.
 * Failed with an error, and without effect: the operation is left out.
 * Refused by the server: the operation changed nothing. At some moment during the call, the key's state must
-have justified the refusal.
+  have justified the refusal.
 
 The operation "open" is an exception. A lock holder calls it to become the only writer of a value. Even a refused "open"
 may have been in effect for a while. For example, A's "open" succeeds, but the reply is lost. Then a newer holder B

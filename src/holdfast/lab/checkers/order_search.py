@@ -12,9 +12,9 @@ shortest history that shows it.
 Two rules keep the search small:
 
 * Reads and refused operations take effect as early as possible. They change nothing, so delaying them
-opens no new possibilities.
+  opens no new possibilities.
 * Identical operations of unknown outcome, such as two increments, take effect in the order of their calls. Swapping
-them would give the same result. So n of them add about n possibilities instead of 2 ** n.
+  them would give the same result. So n of them add about n possibilities instead of 2 ** n.
 
 The problem is NP-complete. In the worst case, the time is exponential in the number of operations pending at once,
 including distinct ones of unknown outcome. The search is much faster if the results carry version numbers, since
@@ -118,17 +118,17 @@ class _Search:
         # The pending writes in the history that is being checked for linearizability. Each is keyed by its
         # id, a unique power of two.
         self.active: dict[int, HistoryOperation] = {}
-        # The ids of pending writes, grouped by their effect. Identical writes give the same result in any order, so the
-        # linearizability checker tries only one order.
+        # The ids of pending writes, in groups. Identical writes of unknown outcome share a group, and the
+        # linearizability checker tries them in only one order. Any other write has a group of its own.
         self.alike: dict[Hashable, list[int]] = {}
-        # Maps the id of each pending write in the linearizability check to what the write does, such as "increment".
+        # Maps the id of each pending write in the linearizability check to the key of its group in `self.alike`.
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
         # A bit mask of the operations with an unknown outcome, for example after a timeout. The linearizability checker
         # tries each both ways: as applied, and as not applied.
         self.maybe = 0
-        # A refused request may have been a retry. So the linearizability checker models its first attempt as a separate
-        # operation. This maps each such request's id to that operation's id.
+        # A refused "open" (a request for write access) may have been a retry. So the linearizability checker models its
+        # first attempt as a separate operation. This maps each such request's id to that operation's id.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0

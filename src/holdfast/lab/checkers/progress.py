@@ -4,9 +4,9 @@ Only fault-free periods are checked. One begins with a recorded ``calm`` event, 
 pause. In such a period, two rules apply:
 
 * No request may hang: it must succeed, fail or be given up within a time limit. The wait counts from the request or
-from the start of the period, whichever is later. Requests of a killed process are exempt.
+  from the start of the period, whichever is later. Requests of a killed process are exempt.
 * A lock must not stay free for longer than that limit while processes are waiting for it. If they keep giving up and
-asking again, their waits are added together.
+  asking again, their waits are added together.
 
 The limit is ``bound_s`` seconds, or the field ``progress_s`` of the test's ``start`` event if that is greater. It must
 be long enough for any lease to expire, and for everyone in a queue to get a turn. For example, 10 waiters that each

@@ -5,7 +5,7 @@ An acquisition must have a higher token than every earlier one. The events prove
 earlier than B in two cases:
 
 * A and B exclude each other, and A's holder learned of its success first. On a semaphore, they exclude each other if
-together they need more permits than it has.
+  together they need more permits than it has.
 * A's holder already knew that it had the lock when B was requested.
 
 Only such pairs are compared, so there are no false alarms. The recorded times must meet the assumptions listed

@@ -43,7 +43,7 @@ def check(events: Iterable[Event]) -> Verdict:
             over.setdefault(("ask", event["id"]), event)
     for name, event in (over | ended).items():
         # Report each result in the test's event log that has no matching request. This must wait until the whole log is
-        # read, because a result is sometimes logged before its request.
+        # read, because the grant of a partition can be logged before the request for it.
         if name not in begun:
             verdict.add(
                 "no beginning",

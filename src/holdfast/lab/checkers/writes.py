@@ -186,7 +186,8 @@ class _Set:
     def _contents(self, read: Event, verdict: Verdict) -> set[Any]:
         """Return the elements that a test saw in one logged ``read`` of a shared set.
 
-        Report a violation in ``verdict`` for each duplicate, and for each element that was never successfully added.
+        Report a violation in ``verdict`` for each duplicate. Also report each element that no process had tried to add,
+        or whose addition was refused or failed.
         """
         verdict.checked += 1
         found = Counter(_elements(read))

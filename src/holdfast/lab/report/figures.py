@@ -242,11 +242,9 @@ class Moment(NamedTuple):
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
     """Pick up to ``most`` highlights for the report on a lock test. Their times are relative to ``origin``.
 
-    Failed checks from ``verdicts`` come first. The longest gaps between lock holders follow, taken
-    from the statistics ``found``.
+    Failed checks from ``verdicts`` come first. Slow hand-overs of locks follow, taken from the statistics ``found``.
+    The slowest one is picked for each way in which a holder can lose a lock, such as a release or a kill.
     """
-    # The test report has room for only a few incidents. Violated guarantees matter most, so choose them first. Slow
-    # lock hand-overs fill the remaining places.
     chosen: list[Moment] = []
     for verdict in verdicts:
         for violation in verdict["first"][:2]:

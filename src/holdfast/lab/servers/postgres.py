@@ -89,8 +89,8 @@ class Unprivileged(ServerProcess):
     starts the server as another user.
     """
 
-    # If the tests run as root, the server is started as the user "postgres". The attribute `home` is a working
-    # directory that this server's user owns. It is deleted when the server is stopped.
+    # That other user is "postgres". The attribute `home` is a working directory that this server's user owns. It is
+    # deleted at the end of the server's `with` block.
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)

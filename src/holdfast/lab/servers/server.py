@@ -122,7 +122,6 @@ class ServerProcess:
 
     def start(self) -> None:
         """Start the server, and wait until it accepts requests."""
-        # If another program has taken its port, use a new one.
         for _ in range(5):
             self.launch()
             if self.comes_up():

@@ -72,7 +72,6 @@ class Ensemble(ServerGroup[M]):
         This overrides the base class's method, which tries again on another port. That cannot work in a replicated
         cluster, where the other servers expect the original port.
         """
-        # Another port would not help, because the other servers expect this server at its port.
         raise RuntimeError(f"a server of the ensemble did not start: {(server.folder / 'log').read_text()[-2000:]}")
 
     def leader(self) -> M:

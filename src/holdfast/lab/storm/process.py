@@ -3,7 +3,7 @@
 It reads its options from stdin, as one line of JSON. It then starts its workloads, which use locks in a loop, and
 prints ``ready``. After that it accepts these commands on stdin:
 
-* ``step SECONDS`` shifts the process's wall clock by that many seconds.
+* ``step SECONDS`` sets the process's wall clock that many seconds ahead of the real time, or behind it if negative.
 * ``finish`` stops each workload after its current iteration. The process then prints ``finished``.
 
 The process exits when its stdin is closed or its parent dies.
@@ -88,7 +88,7 @@ def set_up_worker(options: dict[str, Any]) -> tuple[StormMember, list[Workload]]
 def main() -> None:
     """Run a test process that uses locks while faults are injected."""
     die_with_parent()
-    # Ignore Ctrl-C. The parent process handles it: it heals the injected faults first, and then stops this process.
+    # Ignore Ctrl-C. The parent process handles it, and then kills this process.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.basicConfig(level=logging.CRITICAL)
     warnings.simplefilter("ignore")

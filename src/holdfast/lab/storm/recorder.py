@@ -130,8 +130,8 @@ class Recorder:
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # The test's checks expect to find a request in the event log before each acquisition of a lock. No request
-            # was logged for this lock, so add one now.
+            # The test's checks expect to find a request in the event log before each acquisition of a lock. The lock of
+            # a partition is assigned rather than requested, so log a request for it now.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state

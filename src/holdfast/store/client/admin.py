@@ -237,8 +237,8 @@ class StoreAdmin:
         Call this between the steps of a rolling restart. Once it returns True, any one server can safely be stopped.
         While waiting, it copies missing data to the servers.
 
-        The callback ``told`` reports progress. It receives a dict of ``{server name: why it is not ready}``, once at
-        the start and again after each change.
+        The callback ``told`` reports progress while any server is not ready. It receives a dict of
+        ``{server name: why it is not ready}``, once at the start and again after each change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:

@@ -152,7 +152,7 @@ class AsyncRunningStore(StoreClientState):
 
     def forget(self) -> None:
         """Cancel this object's background tasks. This is called when a `ShardedStore` is garbage-collected
-        without having been closed.
+        without having been closed, or is closed from another event loop.
 
         It can be called from any thread.
         """

@@ -23,8 +23,8 @@ from .running import RunningStore
 class CheckedServer(NamedTuple):
     """What was found by trying out a new URL for a server of the key-value store, before saving that URL.
 
-    ``marker`` is the metadata that the server keeps about itself. ``moved`` is True if the new URL has a different host
-    or port. ``restarted`` is True if the server has restarted since writing its metadata.
+    ``marker`` is the metadata that the server keeps about itself. ``moved`` is True if the new URL has a different
+    host, port or file path. ``restarted`` is True if the server has restarted since writing its metadata.
     """
 
     marker: NodeMarker

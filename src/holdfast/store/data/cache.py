@@ -67,6 +67,7 @@ class ValueCache:
         object to pass to `end_read`.
 
         The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
+        Return None instead of a ticket if the value must not be cached at all.
         """
         # A key normally has just one set of replicas. While the store is being rebalanced, it may have a second set,
         # which ends up in `others`.

@@ -83,11 +83,11 @@ class NodeMarker(NamedTuple):
 
     @property
     def began_as(self) -> str:
-        """The reason why this database server last joined its cluster without any data.
+        """The reason why this server of the replicated store last started out empty.
 
         - `NEW`: it was joining for the first time.
         - `RETURNED`: it came back after losing its data.
-        - `STALE`: it had been unreachable for so long that its old data was discarded.
+        - `STALE`: it had been unreachable for so long that its old data has to be discarded.
         """
         return self.incarnation.split("-")[1]
 

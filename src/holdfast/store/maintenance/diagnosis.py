@@ -190,7 +190,8 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
             # Some server is down, misconfigured or freshly restarted. That may point to a wrong address or to lost
-            # data. So do not initialize the empty servers (`blank`) yet, because that step is hard to undo.
+            # data. So do not initialize the empty servers (`blank`) yet. Once initialized, a server would refuse
+            # clients that come with a corrected list of servers.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]

@@ -233,8 +233,8 @@ class DataMover:
         """Delete the leftover copies of keys from the servers that no longer own them, as the
         last step of a rebalancing.
         """
-        # After a rebalancing, delete the old copies of the keys that have moved. Skipping an unreachable server is
-        # safe, because the next rebalancing cleans it up before moving data to it.
+        # Skipping an unreachable server is safe, because a later rebalancing deletes that server's leftover keys
+        # before moving data to it.
         await self._tell_epoch(map, before.servers)
         for name in before.servers:
             try:
@@ -255,7 +255,7 @@ class DataMover:
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
         # Leave out servers that have not received the latest configuration version (`epoch`). They cannot tell that a
-        # client is outdated, so they may still accept writes that belong on other servers.
+        # client is outdated, so they may still accept its writes. Data copied from them now would lack those writes.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:

@@ -319,7 +319,6 @@ def drop_page(map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: in
 
     ``keeps(partition)`` returns whether the server should keep the keys of that partition (shard).
     """
-    # `keeps(partition)` returns whether the server `name` is still responsible for that partition of the keys.
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     dropped = [(key, head.stamp) for key, head in scanned.records if not keeps(key.partition)]
     if dropped:

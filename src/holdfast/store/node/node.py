@@ -296,6 +296,8 @@ class StoreNode:
         if marker.epoch > origin.epoch:
             return NodeRefusal(CLIENT_OUTDATED, str(marker.epoch))
         if marker.epoch < origin.epoch:
+            # The client has a newer version of the store's server list. Save that version number, so that this server
+            # refuses clients with an older list from now on.
             marker = marker._replace(epoch=origin.epoch)
             self._write_marker(marker)
         return marker

@@ -236,8 +236,7 @@ class _CopyPoll(WritePoll):
     The primary has already stored the value, and counts towards the quorum.
     """
 
-    # `first` is the key's primary replica, and has already stored `record`. That counts as one acknowledgement. So with
-    # a write quorum of 1, there is no need to wait for any other replica.
+    # `first` names the key's primary replica. With a write quorum of 1, the write waits for no other replica.
 
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:
         super().__init__([(key, record)])

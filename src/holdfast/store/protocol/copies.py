@@ -54,6 +54,8 @@ def copy_in(
 
     Keys that applications have written or deleted are left alone, unless the import options ``rules`` allow overwriting
     them. ``run`` is the helper that sends the requests.
+
+    A value of None asks to delete the key. The key is deleted only if its current value came from an earlier import.
     """
     found = yield from run.read([key for key, _, _ in copies])
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())

@@ -177,6 +177,7 @@ class ReadPoll(QuorumPoll):
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self._sets = [map.sets(key.partition) for key in self.keys]
+        # For each key that is being read, the records that the replicas have returned, by server name.
         self.found: list[dict[str, Record]] = [{} for _ in self.keys]
         self._pending = dict.fromkeys(range(len(self.keys)))
         # This list holds the answers of nodes that may have missed writes. They may be stale, so they are used only if
@@ -257,6 +258,7 @@ class ReadPoll(QuorumPoll):
         # `NEW`. If either sign is missing, trust the server's reply.
         if self._incarnations.get(name, marker.incarnation) == marker.incarnation or marker.began_as != NEW:
             return True
+        # A server that seems wiped does not count towards a quorum until a background health check has examined it.
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
         return False
 
@@ -281,9 +283,9 @@ class ReadPoll(QuorumPoll):
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date replicas have answered, so also use replies that may be stale. If read and
-            # write quorums overlap, the read still finds the latest value. If they do not, the user has
-            # chosen to accept stale reads.
+            # Too few up-to-date replicas have answered, so also use replies that may be stale. If read and write
+            # quorums overlap, the read still finds the latest value, because these replicas have every write that
+            # they acknowledged. If the quorums do not overlap, the user has chosen to accept stale reads.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()

@@ -253,14 +253,12 @@ class RegisterProtocol:
     ) -> Operation[list[str]]:
         """Import values into the store, for example from an export file. Give up at the deadline ``until``.
 
-        ``copies`` has the keys, values and expiry times to import. ``rules`` says whether they may overwrite what
-        clients have written or deleted.
+        ``copies`` has the data to import, as (key, value, expiry time) tuples. The time is in milliseconds since 1970,
+        or 0 for never. ``rules`` says whether the import may overwrite what clients have written or deleted.
 
         Return an outcome for each: "written", "same" (the store already had it) or "kept" (the store kept
         its own value or deletion).
         """
-        # `copies` holds the data to import, as (key, value, expiry time) tuples. The time is in milliseconds
-        # since 1970, or 0 for never.
         keys = self._record_keys([key for key, _, _ in copies])
         items = [(key, value, expires_ms) for key, (_, value, expires_ms) in zip(keys, copies, strict=True)]
         return (yield from copies_of.copy_in(self._context.begin(until), items, rules))

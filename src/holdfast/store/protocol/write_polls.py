@@ -49,8 +49,8 @@ class VoteCount:
 
     def __init__(self, sets: Sets, needed: int) -> None:
         self.highest: WriteStamp = NONE
-        """The highest version of the key that the servers have reported. A server reports a version only when it does
-        not store a write, to say which version a retry must exceed.
+        """The highest version of the key that the servers have reported, which a retry must exceed. In reply to a
+        write, a server reports a version only if it does not store the value.
         """
         self.overtaken = False
         """Whether some server already had a newer value for the key when this write arrived."""
@@ -160,8 +160,9 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # Some replicas have been refusing writes, for example for lack of memory. In case they refuse again, save a
-            # copy of this write on another server (hinted handoff). Adding them to `away` arranges that.
+            # Some replicas have been refusing writes, for example for lack of memory. They still get the request,
+            # because a full server accepts deletions. In case they refuse again, save a copy of this write on another
+            # server (hinted handoff). Adding them to `away` arranges that.
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -251,8 +252,8 @@ class FencePoll(QuorumPoll):
     reject, from now on, any write with a version below ``fence``.
     """
 
-    # This Paxos prepare request succeeds once a write quorum of replicas has promised to reject versions below `fence`.
-    # The attribute `promised` maps each of those replicas to its current record of the key.
+    # This Paxos prepare request succeeds once a write quorum of replicas has agreed. The attribute `promised` maps each
+    # of those replicas to its current record of the key.
 
     def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
         super().__init__()

@@ -61,8 +61,7 @@ class AsyncStoreLink:
 
         ``newer_map`` is a callback that reloads the store's list of servers.
         """
-        # `newer_map` fetches the latest list of the store's servers. It is called when a server reports that this
-        # client's list is outdated.
+        # `newer_map` is called whenever a server reports that this client's list of servers is outdated.
         self._servers, self._newer_map = servers, newer_map
         self._start()
 
@@ -87,6 +86,7 @@ class AsyncStoreLink:
         """Send the requests in ``step`` to their servers in parallel, as one round trip of a quorum read or write.
         Return the answers that arrive by the time ``until``.
         """
+        # The caller may ask for an updated list of servers (`FetchNewMap`), instead of passing requests to send.
         if type(step) is FetchNewMap:
             return await self._newer_map(step.epoch)
         assert type(step) is Round

@@ -21,8 +21,8 @@ from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
 
 MOST_TRY_S = 0.1
-"""The default upper limit for the timeout of a single request to a server, in seconds. The store's
-option ``try_s`` overrides it.
+"""The default upper limit for the timeout of a first request to a server, in seconds. The store's option ``try_s``
+overrides it. Retries and large requests may get more time.
 """
 
 LEAST_TRY_S = 0.05

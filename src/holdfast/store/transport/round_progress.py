@@ -247,7 +247,6 @@ class NodeReplies:
         If any request failed, return a single exception instead of the list. ``run_id`` identifies the running Redis
         process, and is used to detect a restart.
         """
-        # `run_id` is the id of the current Redis server process. It changes when the server restarts.
         replies, start = self._replies, 0
         answers: list[Any] = []
         failure: HoldfastError | None = None

@@ -193,5 +193,7 @@ class Seat:
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:
             return self.renew(turnstile, id).wanted
+        # A client starts using the lock as soon as it is told of the grant (ADMITTED). So the notification that others
+        # are waiting (WANTED) must arrive first.
         told = [signal.kind for signal in self.signals if signal.key == id]
         return WANTED in told[: told.index(ADMITTED)]

@@ -48,7 +48,7 @@ REFUSED = (13, 18, 8000)
 
 
 class MongoStore(DocumentStore):
-    """An engine that stores holdfast's locks as documents in one MongoDB collection.
+    """A document store that keeps holdfast's locks and values in one MongoDB collection.
 
     ``client`` is a `pymongo.MongoClient`, whose read and write settings are ignored, or a URL like
     ``mongodb://user:password@host1,host2/database?replicaSet=rs0&collection=holdfast``.

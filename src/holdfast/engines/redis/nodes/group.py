@@ -108,7 +108,8 @@ class NodeGroup(Generic[K]):
         """Handle a broken connection to the Redis server ``node``. This is a hook for subclasses,
         and does nothing by default.
 
-        ``unanswered`` lists the requests that got no reply.
+        ``generation`` is the value that ``generations[node]`` had when the connection was opened. ``unanswered`` lists
+        the requests that got no reply.
         """
 
     def error_reply(self, node: K, generation: int, text: str) -> None:

@@ -66,8 +66,9 @@ class Workload:
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether this test's correctness checks apply to ``key``. They cover the test's own locks and the data
-        that it stores on the server.
+        """Return whether ``key`` names one of this test workload's locks, or a value that it stores on the server.
+
+        The result is False for data in ordinary files. That data has no fencing, so it is checked separately.
         """
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 

@@ -90,8 +90,7 @@ class CellWorkload(Workload):
 
         The result goes into the test's event log.
         """
-        # Ask for write access with a lease that has ended, to test how the server responds. The public API would not
-        # even send this request, so use the low-level call.
+        # The public API would reject an ended lease without asking the server, so use the low-level call.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)

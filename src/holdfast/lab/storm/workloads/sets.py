@@ -21,9 +21,7 @@ FENCED, BARE = "cell set", "file set"
 
 
 class Sets(KeptTwice):
-    """A test workload in which processes add unique elements to shared sets while they hold a lock. No
-    acknowledged element may be lost.
-    """
+    """A test workload in which processes add unique elements to shared sets while they hold a lock."""
 
     # This test adds every element to two sets, for comparison. One set is stored on the server and uses fencing tokens,
     # so it must not lose any successful addition. The other is stored in a file without fencing, and may lose some.

@@ -48,8 +48,8 @@ def label_of(key: str) -> str:
 
 
 def _spec(text: str) -> dict[str, str]:
-    """Build the ``spec`` field of a Kubernetes Lease object from ``text``, the JSON list of a
-    lock's holders and waiters.
+    """Build the ``spec`` field of a Kubernetes Lease object from ``text``, the JSON document that the object stores.
+    For a lock, that document lists the holders and waiters.
 
     Return ``{"holderIdentity": name}`` with the name of the first holder, or ``{}`` if there is no holder.
     """
