@@ -148,7 +148,7 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
             "--remove",
             multiple=True,
             metavar="NODE",
-            help=("Remove a node from the store, even if it is dead. This option can be given more than once."),
+            help="Remove a node from the store, even if it is dead. This option can be given more than once.",
         ),
         click.option(
             "--add",

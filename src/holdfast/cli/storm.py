@@ -133,7 +133,7 @@ def _listed(known: dict[str, str]) -> str:
     default="2s",
     show_default=True,
     metavar="TIME",
-    help=("The length (TTL) of the leases in the test. A length below the engine's minimum is raised to that minimum."),
+    help="The length (TTL) of the leases in the test. A length below the engine's minimum is raised to that minimum.",
 )
 @click.option(
     "--out",
@@ -230,7 +230,7 @@ def ask_first(url: str, yes: bool) -> None:
             "there is no terminal to ask on: give --yes to test it anyway"
         )
     click.confirm(
-        (f"{shown} is not on this machine. Test it anyway? The test keeps its locks and data in a separate namespace."),
+        f"{shown} is not on this machine. Test it anyway? The test keeps its locks and data in a separate namespace.",
         abort=True,
         err=True,
     )

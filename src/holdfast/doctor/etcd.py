@@ -92,7 +92,7 @@ def status(node: NodeFacts) -> Finding | None:
     return unknown(
         "status",
         f"the etcd member's status could not be read: {node.unread['status']}",
-        ("the doctor cannot check this member's version, alarms or leader, or whether it is a non-voting learner"),
+        "the doctor cannot check this member's version, alarms or leader, or whether it is a non-voting learner",
         "run the doctor as a user with the role root",
     )
 
@@ -193,7 +193,7 @@ def synced(node: NodeFacts) -> Finding:
         return risky(
             check,
             f"the etcd member's disk is too slow: the 99th percentile of its fsync times is {duration(slow_s)}",
-            ("acquiring a lock always waits for an fsync, and the cluster may replace its leader again and again"),
+            "acquiring a lock always waits for an fsync, and the cluster may replace its leader again and again",
             "give etcd a disk of its own, preferably an SSD",
         )
     if slow_s > SLOW_SYNC_S:

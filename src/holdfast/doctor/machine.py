@@ -293,7 +293,7 @@ def _throttled(machine: Machine) -> list[Finding]:
                 f"this container reached its CPU limit in {machine.throttled_share:.1%} of its CPU quota periods, "
                 f"and was throttled for {machine.throttled_s:.1f} s in all"
             ),
-            ("no lease is renewed while the container is throttled, which lasts up to a tenth of a second each time"),
+            "no lease is renewed while the container is throttled, which lasts up to a tenth of a second each time",
             "raise or remove the container's CPU limit",
         )
     ]

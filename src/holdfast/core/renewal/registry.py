@@ -115,6 +115,7 @@ class ClaimRegistry(ABC):
             if claim_state.admitted:
                 claim_state.report("renewed")
             else:
+                # The lock has been granted in the meantime, so wake the thread or task that is waiting for it.
                 claim_state.mailbox.post(Signal(model.ADMITTED, claim_state.claim.id))
         if status.wanted:
             self.mark_wanted(claim_state)
@@ -138,7 +139,7 @@ class ClaimRegistry(ABC):
         if claim_state.ends_when_unsure and claim_state.admitted and claim_state.claim.id in self.claim_states:
             self.lose(
                 claim_state,
-                (f"a renewal failed ({error}), and on_unsure='stop' ends the leadership after any failed renewal"),
+                f"a renewal failed ({error}), and on_unsure='stop' ends the leadership after any failed renewal",
             )
             self.release_later(claim_state, self.runtime.now())
 

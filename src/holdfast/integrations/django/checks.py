@@ -55,7 +55,7 @@ def _check_cache(alias: str) -> Iterator[Any]:
         return
     if cache.in_memory:
         yield _checks.Warning(
-            (f"The cache {alias!r} is private to each process, so add() and incr() do not work across processes."),
+            f"The cache {alias!r} is private to each process, so add() and incr() do not work across processes.",
             hint="memory:// is for tests. Give the URLs of servers as LOCATION.",
             id="holdfast.W002",
         )

@@ -126,7 +126,7 @@ def check(events: Iterable[Event]) -> Verdict:
                     whos = ", ".join(dict.fromkeys(own["who"] for own in waited.overtaken_by))
                     verdict.add(
                         "overtaken",
-                        (f"{began.who} waited for {text(began.key)} before {whos} asked for it, but was overtaken"),
+                        f"{began.who} waited for {text(began.key)} before {whos} asked for it, but was overtaken",
                         waited.queued,
                         *waited.overtaken_by[:3],
                         event,
