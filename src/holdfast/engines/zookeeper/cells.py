@@ -139,7 +139,8 @@ class CellOperations:
         for _ in range(TRIES):
             reads = [Exists(path, None) for path in (f"{base}/{VALUE}", *paths.values())]
             found, *stats = (yield [*sync, GetData(base, None), *reads])[len(sync) :]
-            existing = dict(zip([VALUE, *paths], (state.checked(stat) is not None for stat in stats), strict=True))
+            has_value, *has_entries = (state.checked(stat) is not None for stat in stats)
+            existing = dict(zip(paths, has_entries, strict=True))
             header = self._header(found)
             if header is not None and header.fence == fence and header.op_id == op_id:
                 return header.reply
@@ -155,7 +156,7 @@ class CellOperations:
             steps, applied = self._change_entries(changes, paths, existing)
             if value is not None:
                 path = f"{base}/{VALUE}"
-                steps.append(SetData(path, value, -1) if existing[VALUE] else Create(path, value, state.target.acl, 0))
+                steps.append(SetData(path, value, -1) if has_value else Create(path, value, state.target.acl, 0))
             new = CellHeader(fence, version + 1, op_id, applied, header.node_version)
             (reply,) = yield [Transaction([SetData(base, new.pack(), header.node_version), *steps])]
             results = step_results(reply)

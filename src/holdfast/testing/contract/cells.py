@@ -5,6 +5,7 @@ A cell is a stored value that only a lock's holder may write. Fencing tokens kee
 
 from __future__ import annotations
 
+import string
 from dataclasses import replace
 
 import pytest
@@ -110,6 +111,19 @@ def test_entries_are_read_with_the_value_or_without(seat: Seat) -> None:
         assert (whole.value, whole.entries) == (b"v", found)
         assert seat.read("c", keys, with_value=False) == replace(whole, value=None)
     assert seat.read("never", None, with_value=False) == CellSnapshot()
+
+
+@pytest.mark.parametrize("begins_with_value", [False, True])
+def test_no_entry_is_mistaken_for_the_value(seat: Seat, begins_with_value: bool) -> None:
+    # Engines store a cell's own fields under short names. Users may give their entries the same names.
+    keys = [*string.ascii_lowercase, "value", "version", "fence", "token"]
+    version = seat.open("c", fence(5)).version
+    if begins_with_value:
+        version = seat.put("c", fence(5), version, "1", b"first").version
+    put = seat.put("c", fence(5), version, "2", b"main", [Change(key, key.encode(), create=True) for key in keys])
+    assert put.applied == (True,) * len(keys)
+    found = seat.read("c")
+    assert (found.value, dict(found.entries)) == (b"main", {key: key.encode() for key in keys})
 
 
 def test_a_refused_put_changes_no_entry(seat: Seat) -> None:
