@@ -46,3 +46,11 @@ def test_a_finished_partition_is_loaded_again_when_it_gets_new_items():
     assert run_next(partitions).items[0].id == "0/1"
     task = run_next(partitions)
     assert (task.partition, task.items) == (partitions.owned[1], ())
+
+
+def test_a_worker_sleeps_while_only_a_lost_partition_has_work(monkeypatch):
+    partitions, waits = OwnedPartitions(SimpleNamespace(job="job"), "me"), []
+    partitions.add(0, SimpleNamespace(state="LOST"), has_work=True)
+    monkeypatch.setattr(partitions._changed, "wait", lambda timeout_s: waits.append(timeout_s) or partitions.stop())
+    assert partitions.next_task(1, ROOM) is None
+    assert waits == [None]

@@ -153,7 +153,8 @@ class OwnedPartitions:
                 if (task := self._find_task(count, room, now)) is not None:
                     task.partition.active += 1
                     return task
-                until = min((part.due_at(count) for part in self._live.values() if not part.closing), default=NEVER_S)
+                usable = (part for part in self._live.values() if not (part.closing or part.lost))
+                until = min((part.due_at(count) for part in usable), default=NEVER_S)
                 self._changed.wait(None if until == NEVER_S else max(0.0, until - now))
             return None
 
