@@ -182,7 +182,7 @@ class ConsulStore(DocumentStore):
 
     def abandon(self) -> None:
         for connection in self._pool:
-            connection.close()
+            connection.abandon()
         self._pool = self._new_pool()
 
 

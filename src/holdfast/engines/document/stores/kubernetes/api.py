@@ -163,7 +163,7 @@ def _split(address: str, what: str, schemes: tuple[str, ...]) -> tuple[SplitResu
 
 
 class ApiConnection:
-    """An HTTP connection to a Kubernetes API server, used by one thread at a time."""
+    """An HTTP connection to a Kubernetes API server or to Consul, used by one thread at a time."""
 
     def __init__(self, access: ClusterAccess, timeout_s: float) -> None:
         self.closed = False
@@ -191,7 +191,7 @@ class ApiConnection:
     def _socket(self) -> socket.socket:
         found: socket.socket | None = self._http.sock
         if found is None:
-            raise ConnectionResetError("the connection to the Kubernetes API server is closed")
+            raise ConnectionResetError("the connection to the server is closed")
         return found
 
     def start(self, method: str, path: str, body: Any, accept: str, timeout_s: float) -> http.client.HTTPResponse:
