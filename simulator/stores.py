@@ -267,10 +267,7 @@ async def change_nodes(host: Host) -> None:
     host.note("change", moving=cell.map.moving, epoch=cell.map.epoch)
     try:
         if not cell.map.moving:
-            after = other_nodes(host, cell.map)
-            if after is None:
-                return
-            await mover.begin(after)
+            await mover.begin(other_nodes(host, cell.map))
         await mover.carry_out()
     except HoldfastError as trouble:
         host.note("change stopped", why=str(trouble))
@@ -278,7 +275,7 @@ async def change_nodes(host: Host) -> None:
         host.note("changed", nodes=" ".join(cell.map.nodes), epoch=cell.map.epoch)
 
 
-def other_nodes(host: Host, map: StoreMap) -> Servers | None:
+def other_nodes(host: Host, map: StoreMap) -> Servers:
     """Return the nodes of the store configuration ``map``, with one random change.
 
     The change adds a node, removes one, or alters a node's weight, which sets its share of the keys. The simulated

@@ -129,7 +129,7 @@ class Model:
         for number in range(self.random.choice((1, 2, 3))):
             value = fence.token * 100 + fence.opening * 10 + number
             id = self._note("call", op="put", under=under, value=value)
-            put = cells.CellPut(fence, version, id, b"%d" % value, ())
+            put = cells.PutArguments(fence, version, id, b"%d" % value, ())
             reply = yield from self._insist(lambda: cells.put(self.size, KEYS, put))  # noqa: B023
             if reply is None:
                 self._note("unknown", id=id)

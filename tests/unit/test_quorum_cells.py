@@ -17,7 +17,7 @@ from holdfast.model import CellReply, CellSnapshot, Fence
 KEYS = 4 * bulk("key")
 FENCE = Fence("lock:x", 7, "claim", 1)
 AWAY = Unavailable("refused the connection")
-PUT = cells.CellPut(FENCE, 1, "op", b"value", ())
+PUT = cells.PutArguments(FENCE, 1, "op", b"value", ())
 DONE: list[Any] = [1, b"7", b"2", b""]
 REFUSED: list[Any] = [0, b"8", b"2", b""]
 RAISED: list[Any] = [1, b"7", b"0", b"0", b"0", b"", 1, None]

@@ -185,9 +185,9 @@ def only_looks(options: Options) -> bool:
     type=DURATION,
     metavar="TIME",
     help=(
-        "If the job has no items yet, wait up to TIME for another process to add some. By default, do not "
-        "wait if the input is a pipe or file. Wait without limit if stdin is a terminal, and for 1m if it is "
-        "/dev/null."
+        "If the job has no items yet or has finished, wait up to TIME for another process to add items. Without this "
+        "option, only a job without items is waited for: without limit if stdin is a terminal, for 1m if it is "
+        "/dev/null, and not at all if it is a pipe or file."
     ),
 )
 @click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")

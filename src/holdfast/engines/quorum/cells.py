@@ -55,7 +55,7 @@ that do not check the writer.
 """
 
 
-class CellPut(NamedTuple):
+class PutArguments(NamedTuple):
     """The arguments of one write to a cell (a stored value that only a lock's holder may write)."""
 
     # `op_id` is a unique id for this write. It lets a server recognize a repeated request, so that the
@@ -267,7 +267,7 @@ def content_of(size: int, keys: bytes, has: Sequence[int], stamp: Stamp) -> Oper
 # The following code writes to a cell (a lock-protected value) on a majority of the servers.
 
 
-def put(size: int, keys: bytes, put: CellPut) -> Operation[CellReply]:
+def put(size: int, keys: bytes, put: PutArguments) -> Operation[CellReply]:
     """Write to a cell (a stored value that is replicated on ``size`` Redis servers), and return the result.
 
     ``put`` describes the write, and ``keys`` holds the cell's encoded Redis keys. The write succeeds once a majority of
@@ -317,7 +317,7 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
 
 
 def _catch_up(
-    size: int, keys: bytes, put: CellPut, version: int, done: Sequence[int], behind: Sequence[int]
+    size: int, keys: bytes, put: PutArguments, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
     """Copy a replicated value to the Redis servers that missed a write. Return those that confirmed the copy.
 

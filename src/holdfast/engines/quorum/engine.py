@@ -187,7 +187,7 @@ class QuorumEngine:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        put = cells.CellPut(fence, version, op_id, value, changes)
+        put = cells.PutArguments(fence, version, op_id, value, changes)
         return _request("put", lambda nodes: cells.put(nodes.size, self._cell(cell), put))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:

@@ -116,10 +116,7 @@ class RedisConnection:
             self.sock.settimeout(left_s)
             data = self.sock.recv(65536)
             if not data:
-                raise OutcomeUnknown(
-                    "the Redis server closed the connection before replying, so the request may or may not have "
-                    "been executed"
-                )
+                raise OutcomeUnknown("the Redis server closed the connection before replying")
             replies += self._replies.feed(data)
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ from ... import model
 from ...errors import HoldfastError
 from ...model import Turnstile
 from .queue import ClaimQueue
-from .requests import CreateContainer, GetChildren, GetData, NodeExistsError, NoNodeError, ignore, states
+from .requests import CONTAINER, CreateContainer, GetChildren, GetData, NodeExistsError, NoNodeError, ignore, states
 from .session import ZooKeeperSession
 from .state import Operation, OwnClaim
 
@@ -224,7 +224,7 @@ class ClaimWatcher:
         self._turnstiles[turnstile.address] = turnstile
         path = self._state.turnstile_path(turnstile.address)
         return [
-            CreateContainer(path, b"", self._state.target.acl, 4),
+            CreateContainer(path, b"", self._state.target.acl, CONTAINER),
             GetChildren(path, self.children_callback(turnstile)),
         ]
 

@@ -15,8 +15,6 @@ from .seats import Seat, eventually
 
 MUTEX = Turnstile("lock", "m", 1)
 THREE = Turnstile("semaphore", "s", 3)
-TWO, FOUR = Turnstile("semaphore", "sized", 2), Turnstile("semaphore", "sized", 4)
-RW = Turnstile("rwlock", "rw", UNBOUNDED)
 GROUP = Turnstile("group", "g", UNBOUNDED, announces=True)
 
 
