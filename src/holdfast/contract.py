@@ -120,8 +120,8 @@ class BlockingLink(Protocol):
     Any thread may call any method, also after an interrupt such as Ctrl-C.
     """
 
-    # Besides the members below, a class that implements this protocol may define `reading`, an optional attribute that
-    # speeds up notifications. See `runtimes.threads.SignalReading`.
+    # Implementations may also have an attribute `reading`, a `runtimes.threads.SignalReading`. It lets a thread that
+    # waits for a lock read from the connection itself, which is faster than using a background thread.
 
     @property
     def inbox(self) -> str:
@@ -303,21 +303,23 @@ class Engine(Protocol):
         ...
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        """Build a request that makes a lock's holder the only permitted writer of the record named ``cell``. The reply
-        contains the record's value.
-
-        The server saves the holder's fencing token, ``fence``, and from then on rejects older tokens.
+        """Build a request that opens the stored record ``cell`` for writing and returns its value.
         The request is safe to retry.
+
+        ``fence`` is the writer's fencing token. From then on, the server rejects writes to the record
+        that carry an older token.
         """
         ...
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        """Build an atomic compare-and-set request for the record named ``cell``. It succeeds only if ``version`` and
-        the fencing token ``fence`` both match the record's.
+        """Build a request that atomically updates the stored record ``cell``. It succeeds only if ``version`` and the
+        fencing token ``fence`` match the record's.
 
-        ``value``, unless None, replaces the record's main value. ``changes`` set or delete its key-value entries.
+        A record holds a byte string and a dict. ``value`` replaces the byte string, unless it is None. ``changes`` set
+        or delete keys in the dict.
+
         ``op_id`` is an idempotency key that makes retries safe.
         """
         # On every engine, the cost of this request must depend only on how much data it writes, not on how much

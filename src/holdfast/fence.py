@@ -77,7 +77,10 @@ def sql(
                 f"{name!r} is not a valid table or column name; put names with special characters in double quotes"
             )
     if not key:
-        raise Misuse("key is empty; it must identify the row by its columns, such as {'id': 42}")
+        raise Misuse(
+            "cannot store the fencing token, because the argument 'key' is empty; it must identify a table row, "
+            "such as {'id': 42}"
+        )
     number = token_of(token)
     where = " AND ".join(f"{name} = {mark}" for name in key)
     return (
@@ -178,10 +181,9 @@ def _is_cross_slot(error: Exception) -> bool:
 
 @lru_cache(maxsize=1 << 10)
 def _fence_keys(key: str) -> tuple[str, str]:
-    """Return the name of the Redis key that stores the fencing token for ``key``, and a fallback name.
+    """Return ``(name, fallback)``, two names for the Redis key that stores the fencing token of ``key``.
 
-    Redis Cluster rejects a name that is not in the hash slot of ``key``. The fallback is for that
-    case, and is otherwise ''.
+    Redis Cluster needs both keys in one hash slot. If ``name`` is in the right slot, ``fallback`` is ''.
     """
     # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash tag,
     # and put both keys into the same hash slot. A key that already has a hash tag just gets the suffix. Do not change

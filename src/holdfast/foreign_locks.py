@@ -65,8 +65,7 @@ class PlainLock:
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
         """Raise `LeaseLost` to report that a lock from another library was lost before this process released it."""
         raise LeaseLost(
-            f"the lock from {type(self.lock).__module__} was lost before its release; it is the old lock that "
-            "holdfast's Both(old, new) holds together with a holdfast lock"
+            f"Both(old, new) lost the lock 'old' (from {type(self.lock).__module__}) before its release"
         ) from cause
 
 
@@ -291,8 +290,8 @@ def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
         lock = lock()
     if not (hasattr(lock, "acquire") and hasattr(lock, "release")):
         raise Misuse(
-            f"{lock!r} cannot be the old lock of Both(): the first argument must have acquire() and "
-            "release(), or be a function that returns such a lock"
+            "the first argument of Both(old, new) must be a lock with acquire() and release(), or a function "
+            f"that returns one; got {lock!r}"
         )
     if inspect.iscoroutinefunction(lock.acquire) is not on_tasks:
         raise Misuse(

@@ -80,7 +80,8 @@ class Claim(NamedTuple):
     id: str
     weight: int
     ttl_s: float
-    # The SQLite engine also uses `inbox` to remove this queue entry when the client's process dies.
+    # The client's notification channel. The SQLite engine uses it to tell when the client has died, and then drops
+    # the client's lock request.
     inbox: str = ""
     owner: str = ""
     payload: bytes = b""
@@ -189,8 +190,8 @@ class Fence(NamedTuple):
     turnstile: str  # the lock that the client holds, such as "lock:invoice"
     token: int
     claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
-    # A lock holder numbers its write handles 1, 2, 3 and so on during a lease. If two handles for the same data have
-    # the same fencing token, only the later one may write.
+    # A counter that goes up each time the holder asks for write access, starting at 1. It breaks ties between equal
+    # fencing tokens: only the higher count may write.
     opening: int
 
 

@@ -57,14 +57,14 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # Fail early if the caller already holds the lock and would deadlock. We call `strategy_for` only
-        # because it makes that check.
+        # Before acquiring either lock, raise an error if the caller would deadlock on a lock that it already holds. We
+        # need only the error from this call, not its result.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = await self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
             raise AcquireTimeout(
-                f"{spec.turnstile.address} was not acquired: timed out waiting for the other library's lock "
-                "that you passed as 'old' to Both(old, new)"
+                f"{spec.turnstile.address} was not acquired: timed out waiting for 'old', the first of the "
+                "two locks in Both(old, new)"
             )
         return lease
 

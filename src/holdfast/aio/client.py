@@ -125,9 +125,9 @@ class Client(AsyncClientBase):
         return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure))
 
     def partitions(self, name: str, count: int, ttl_s: float | None = None) -> Partitions:
-        """Return an object through which processes divide a task, such as reading the ``count`` shards of a queue.
+        """Return an object through which processes divide some work, such as reading the ``count`` shards of a queue.
 
-        The task is split into ``count`` partitions, numbered from 0. Your code decides what each number stands for.
+        The work is split into ``count`` partitions, numbered from 0. Your code decides what each number stands for.
         Processes that join under the same ``name`` share the partitions, and must all pass the same ``count``.
 
         If a process dies, the others take over its partitions within ``ttl_s`` seconds. The default is 15 seconds, or

@@ -70,8 +70,8 @@ class Lock:
             waits_s = spec.timeout_s if timeout_s is None else timeout_s
             strategy = spec.strategy
             if session.held_leases.any_held():
-                # The caller already holds a lock, possibly this one. `strategy_for` raises an error if the caller would
-                # end up waiting for itself. For a second hold of a read lock, it returns a strategy that never waits.
+                # The caller may already hold this very lock. Raise an error if waiting for it would deadlock. A caller
+                # that takes its read lock a second time must not wait at all.
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
                 use = StickyUse()

@@ -46,7 +46,7 @@ class Partitions:
         grace_s: float = 0.0,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> Share:
-        """Join the processes that share a task, such as reading a queue with many shards. The task is split into
+        """Join the processes that share some work, such as reading a queue with many shards. The work is split into
         numbered partitions, each owned by one process.
 
         Return a `Share`, which shows the partitions that this process owns. It changes in the background as processes
@@ -199,8 +199,8 @@ class PartitionLease(Lease):
         self._share.report_load(self.partition, self._claim_state, load)
 
     async def _open(self) -> cells.CellOpening:
-        """Open the record on the server in which a worker saves its progress, and return a handle to it.
-        Later calls reuse the handle.
+        """Return a handle for saving checkpoints while this lease is held. Only the first
+        call contacts the lock server.
         """
         self._session.refuse_fork()
         if self._opened is None:
@@ -211,7 +211,7 @@ class PartitionLease(Lease):
 
 
 class Share(StaysInProcess):
-    """The partitions that one worker process currently owns. A partition is one numbered piece of a task,
+    """The partitions that one worker process currently owns. A partition is one numbered piece of the work,
     such as one shard of a queue.
 
     `Partitions.join` returns this object. Leaving an ``async with`` block on it releases the partitions.
@@ -231,7 +231,7 @@ class Share(StaysInProcess):
 
     @property
     def member_id(self) -> str:
-        """This process's id among the workers that share a task, as listed by `Partitions.members`. It is an empty
+        """This process's id among the workers that share the work, as listed by `Partitions.members`. It is an empty
         string while this process is not one of them.
         """
         return self._share.member_id

@@ -89,22 +89,22 @@ class Deployment:
         return self.claim_lasts_s(self.shortest_ttl_s) if self.death_noticed_s is None else self.death_noticed_s
 
     def ttl_for(self, takeover_s: float) -> float:
-        """Choose a lease TTL, in seconds, so that a dead holder's lock becomes free within ``takeover_s`` seconds.
+        """Return the longest lease TTL that frees a crashed client's lock within ``takeover_s``. Both are in seconds.
 
-        Return the longest TTL that achieves this, within the limits ``self.shortest_ttl_s`` and `LONGEST_TTL_S`.
-        If the lock is freed by detecting the holder's death instead, return `LONGEST_TTL_S`.
+        The result is at least ``self.shortest_ttl_s`` and at most `LONGEST_TTL_S`.
         """
         if not self.servers or self.needs_death_detection(takeover_s):
+            # In these setups a crash is noticed directly and frees the lock, so a short TTL is not needed.
             return LONGEST_TTL_S
         steps = range(int(LONGEST_TTL_S * 4), 0, -1)
         fits = (step / 4 for step in steps if self.claim_lasts_s(step / 4) <= takeover_s + 1e-9)
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether to enable the lock server's crash detection, so that a crashed client's locks are freed
-        within ``takeover_s`` seconds.
+        """Return True if leases expire too slowly to free a crashed client's lock within ``takeover_s`` seconds,
+        even with the shortest TTL.
 
-        Return False if a short lease would expire soon enough, or if the server cannot detect crashes.
+        Always return False for servers that cannot detect crashes.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 

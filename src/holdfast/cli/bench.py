@@ -108,8 +108,8 @@ class NumberList(ParamType[list[int]]):
     show_default=True,
     metavar="TIME",
     help=(
-        "How long each measurement lasts, such as 2s or 1m. Every combination of --strategies and --waiters "
-        "is measured separately."
+        "How long each benchmark runs, such as 2s or 1m. One benchmark is run for each combination of "
+        "--strategies and --waiters."
     ),
 )
 @click.option(

@@ -114,10 +114,11 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark the lock server at the URL ``engine``. If no URL is given, benchmark a temporary SQLite database.
+    """Benchmark the lock server at the URL ``engine``, so that `holdfast choose` can base its recommendation on real
+    timings. Without a URL, benchmark a temporary SQLite database.
 
-    Return updated copies of the benchmark results (``measured``) and of the description of the
-    user's setup (``answers``). The measured server then counts as one that the user already runs.
+    Return copies of ``measured``, with the new timings, and of ``answers``, with the server
+    added to ``answers.running``.
     """
     from ..choose.measure_locks import measure
 

@@ -43,7 +43,7 @@ changes nothing. docs/doctor.md explains all findings.
     default="",
     envvar="HOLDFAST_NAMESPACE",
     metavar="NAME",
-    help="The namespace of locks to run the checks in. Use the same namespace as your programs.",
+    help="The namespace that your programs use for their locks.",
 )
 @click.option(
     "--ttl",
@@ -51,8 +51,8 @@ changes nothing. docs/doctor.md explains all findings.
     type=DurationType(most=365 * 86400, above_zero=True),
     metavar="TIME",
     help=(
-        "The lease length (TTL) that your programs use. The doctor checks that it is long enough for the delays "
-        "that it measures."
+        "The lease length (TTL) that your programs use. It is checked against the measured network delays "
+        "and process stalls."
     ),
 )
 @click.option(
@@ -86,7 +86,7 @@ changes nothing. docs/doctor.md explains all findings.
 @list_option(
     "--accept",
     metavar="CHECK,…",
-    help="Downgrade the findings of these checks to notes, which do not affect the exit code.",
+    help="Do not let the named checks affect the exit code. Problems that they find are still shown, as notes.",
 )
 @click.option(
     "--strict",

@@ -194,7 +194,10 @@ def only_looks(options: Options) -> bool:
 @click.option(
     "--keep-order",
     is_flag=True,
-    help="Print the output of CMD in the order of the input. This also applies to the lines that --results prints.",
+    help=(
+        "Print output in the order of the input lines, even if the commands finish in a different order. Also "
+        "works with --results."
+    ),
 )
 @click.option(
     "--ungroup",
@@ -211,8 +214,8 @@ def only_looks(options: Options) -> bool:
     "--results",
     is_flag=True,
     help=(
-        "Print a line of JSON for each finished item. If CMD is given, first run the job and record the output "
-        "of CMD; this implies --collect."
+        "Print the result for each finished input line as JSON, one per line. With CMD, run it on the input "
+        "first and save its output, as --collect does."
     ),
 )
 @click.option(
@@ -354,11 +357,10 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
-    """Start reading a batch job's items, one per line, from ``source`` or else from stdin. With ``null``,
-    NUL bytes separate the items.
+    """Start reading the input of ``holdfast each`` from ``source``, or else from stdin. With ``null``, split it at NUL
+    bytes instead of newlines.
 
-    Return the items and a default timeout in seconds. If there is no input here, the timeout says how long to wait for
-    another process to supply some.
+    Return the input and the default for the option ``--wait``, in seconds.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

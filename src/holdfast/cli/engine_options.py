@@ -37,11 +37,11 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Decorate a click command so that it connects to the lock server given by ``--engine`` and ``--namespace``.
+    """Add ``--engine`` and ``--namespace`` to a click command. The command gets a connection to that lock server as its
+    argument ``client``, closed afterwards.
 
-    The command receives the connection as its argument ``client``. The connection is closed when the command returns.
-
-    A missing SQLite file is created, unless ``only_looks(options)`` returns True to say that the command only reads.
+    ``only_looks`` is a callback that takes the parsed command-line options. If it returns True, a missing
+    SQLite database is not created.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
@@ -75,7 +75,7 @@ def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
     If the user selects a SQLite file that does not exist, the command does not create it.
     """
-    # The option --probe makes a command take a test lock, so the command is then no longer read-only.
+    # `holdfast console --probe` acquires a lock to measure latency, so it needs to write to the database.
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
 
 

@@ -51,8 +51,8 @@ with --once the one of CMD.
     default="stop",
     show_default=True,
     help=(
-        "What to do if the leader's lease cannot be renewed. 'stop' stops CMD at once. 'keep' lets CMD run "
-        "on, and stops it one --grace period before the lease expires."
+        "When to stop CMD if the leader's lease cannot be renewed. 'stop': at once. 'keep': as late as "
+        "possible, leaving CMD its --grace time to exit before the lease expires."
     ),
 )
 @click.option(

@@ -35,8 +35,8 @@ Exit codes: 0 if the answer is yes; 1 if it is no.
     default="ready",
     show_default=True,
     help=(
-        "The state of `holdfast lead` to check for. 'leading': it is the leader, and its command is ready. "
-        "'ready': it is leading or on standby. 'alive': it is running, in any state."
+        "What to check about the `holdfast lead` process. 'alive': it is running. 'leading': it won the "
+        "election, and the program it runs has finished starting. 'ready': it is leading or on standby."
     ),
 )
 def command(file: str, wanted: Wanted) -> None:

@@ -75,9 +75,9 @@ for _verb in store_data.VERBS:
     "--adopt",
     is_flag=True,
     help=(
-        "Register a store that already exists on these nodes, and keep its data. Use this if the store's "
-        "list of nodes was lost, or to move that list to the engine given by --engine. Node names, weights, "
-        "zones, --replicas, --write, --read and --partitions must be the same as before."
+        "Keep the data that is already on these servers, and only register the store again. Use this if the "
+        "store's configuration was lost, or to move the configuration to another --engine. Node names, "
+        "weights, zones, --replicas, --write, --read and --partitions must be the same as before."
     ),
 )
 @engine_options
@@ -97,7 +97,7 @@ def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int)
 @command.command("plan", short_help="Show what a change of nodes would move.")
 @click.argument("name")
 @changes
-@click.option("--json", "as_json", is_flag=True, help="Print the whole plan as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print in full, as JSON, which data would move between nodes.")
 @looking_options
 def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool) -> None:
     """Show how much data a change of the store's nodes would move, and between which nodes. Nothing is changed."""
@@ -185,7 +185,7 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
     say(f"repaired {differed} partitions whose copies differed" if differed else "all copies were equal")
     left = [f"{node.name} ({node.state})" for node in admin.status().nodes if node.state != "serving"]
     if left:
-        say(f"these nodes are not in service, so their data was not compared with the other copies: {', '.join(left)}")
+        say(f"the repair skipped these nodes, because they are not in service: {', '.join(left)}")
         sys.exit(1)
 
 
@@ -204,7 +204,7 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
 
     def tell(unready: Mapping[str, str]) -> None:
         for node, why in unready.items():
-            say(f"waiting for {node}: {why}")
+            say(f"waiting for {node} to be ready: {why}")
 
     if not StoreAdmin(client, name, map=map).wait(timeout, told=tell):
         say(f"the store {name} is not ready to tolerate the loss of a node: do not stop any of its nodes yet")
@@ -224,15 +224,15 @@ def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[
     data, and running programs switch to the new URLs. To keep passwords out of the process list, write
     file:PATH in place of a URL.
 
-    Hard-coded URLs in your program cannot be changed for you. In that case, also list all the old URLs with --node.
-    This command then checks the new servers, and prints an updated list to paste into your code.
+    If your program has the URLs in its source code, you must edit them yourself. Pass all the old URLs with --node, so
+    that this command can find the store. It checks the new servers, and prints a list to paste into your code.
     """
     if len(dict(urls)) < len(urls):
         raise Misuse("a node is given twice in the NODE=URL arguments: name each node once, with its new URL")
     changed = StoreAdmin(client, name, map=map).set_urls(dict(urls))
     say(
-        f"changed the URLs of {', '.join(dict(urls))}; before you stop any server, run "
-        f"{changed.command('wait')}, which waits until all nodes have their data"
+        f"changed the URLs of {', '.join(dict(urls))}; before you stop any server of this store, run "
+        f"{changed.command('wait')} to be sure that it is safe"
     )
     if map is not None:
         say("replace the store's list of nodes in your code with these names and URLs:")

@@ -47,7 +47,7 @@ EVENTS = 6
     default="1s",
     show_default=True,
     metavar="TIME",
-    help="The longest time between two refreshes of the status.",
+    help="How often to refresh the display of locks and elections. Changes may appear sooner.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print each event as a JSON document on one line.")
 @looking_options

@@ -173,12 +173,11 @@ class StatusCollector:
             self._publish_fleet(self.follower.view)
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
-        """Fetch an overview for the web console: who leads each election, which worker processes are alive, and how
-        work is divided among them.
+        """Fetch the current state of elections, workers and partitions for the web console.
 
-        The first call reads every partition of the work. Later calls read only those that are changing owner.
+        To limit load, only the first call reads all partitions. Later calls read those that are changing owner.
 
-        ``lengths`` estimates the TTL of each lease. ``patience_s`` is the request timeout in seconds.
+        ``lengths`` is passed on to `summarize`. ``patience_s`` is the request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -201,10 +200,10 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the locks that the web console should poll to find out which worker takes over a partition of a job.
+        """Return the locks of partitions that have no stable owner, so that the web console can poll them.
 
-        Only partitions without a stable owner are included. The list has at most `BATCH` locks,
-        least recently polled first.
+        A worker owns a partition by holding its lock. ``sets`` gives the status of all partitions. At most `BATCH`
+        locks are returned, least recently polled first.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
@@ -340,12 +339,12 @@ class StatusCollector:
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
         took_s.append((now - began) / max(1, count))
-        # Estimate how much load our polling puts on the server. Go by the fastest recent request, because slower ones
-        # include delays on our own machine.
+        # Take the fastest recent request as the time that the server needs for one request. Slower ones include
+        # delays on our own machine.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # Postpone the next poll of the locks that no browser shows, in proportion to the cost of these requests.
-            # For example, if `SHARE` is 0.01, then 1 ms of work for the server means a pause of 100 ms.
+            # Delay the next background poll, to limit the load on the server. For example, if `SHARE` is 0.01, then 1
+            # ms of server time earns a pause of 100 ms.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 

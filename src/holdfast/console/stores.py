@@ -61,8 +61,8 @@ class StoreOverview:
         planned = self.plan(name, node)
         if planned.before.epoch != epoch or planned.before.moving:
             raise Misuse(
-                "no data was moved: the nodes of the store have changed since you saw the preview; review "
-                "the new plan for moving the data, and confirm again"
+                "no data was moved off this node, because the nodes of the store have changed in the "
+                "meantime: review the change and confirm again"
             )
         self._troubles.pop(name, None)
         threading.Thread(target=self._apply, args=(name, planned), name="holdfast-console-drain", daemon=True).start()

@@ -92,19 +92,20 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Update a record on the server atomically, and return whether each of the ``changes`` had an effect.
+    """Write to a stored value atomically, using the handle ``opening`` from `open_cell`.
 
-    ``changes`` set or delete the record's key-value entries. ``value``, unless None, replaces its main value.
+    ``value`` is the new content, or None to keep the old. ``changes`` set or delete extra keys that are stored with it.
+    Return whether each change had an effect.
 
     Raises:
 
-    - `StaleToken` if another writer has taken over.
+    - `StaleToken` if a later holder of the value's lock now has write access.
     - `Unavailable` if the server could not be reached and nothing was written.
     - `OutcomeUnknown` if the write may or may not have happened.
     """
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise Misuse(f"a cell stores bytes, not {type(data).__name__}")
+            raise Misuse(f"the value to store in a cell must be bytes, not {type(data).__name__}")
         if data is not None and len(data) > opening.max_value_bytes:
             raise Misuse(
                 f"a stored value can have at most {opening.max_value_bytes} bytes on this engine, not "

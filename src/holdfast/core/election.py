@@ -22,7 +22,7 @@ from .cell import CellOpening
 from .changes import ChangeStep, FailoverChange
 from .claim_state import ClaimState
 from .groups.watch import Watch
-from .hand_over_requests import is_another_named
+from .hand_over_requests import should_step_aside
 from .leadership_record import RESIGNED, LeadershipRecord, first_record
 from .locks import lease as leases
 from .locks.lease import LeaseBase
@@ -136,7 +136,7 @@ class Candidacy:
         """
         await QUEUE.take(session, claim_state, deadline)
         admitted_at = session.runtime.wall()
-        if await is_another_named(session, claim_state.turnstile, deadline):
+        if await should_step_aside(session, claim_state.turnstile, deadline):
             raise _AnotherIsNamed(
                 "this candidate gave up its turn to lead, because a hand_over() call has chosen another "
                 "candidate as the next leader"
@@ -151,8 +151,8 @@ class Candidacy:
             await cells.put(session, self._opening, self._record_at(leads_at), (), deadline)
         except OutcomeUnknown as error:
             raise Unavailable(
-                "this candidate was elected but does not lead, because it could not confirm that its "
-                f"leadership was recorded on the server: {error}"
+                "this candidate could not take over as leader, because the server did not confirm that its "
+                f"leadership was recorded: {error}"
             ) from error
         except StaleToken:
             raise LeaseLost(

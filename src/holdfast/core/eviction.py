@@ -12,9 +12,9 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the server does not answer.
     """
-    # First remove the evicted client from the lock. Then store a tombstone, so that a delayed message cannot add it
-    # back.
+    # Evicting a client from a lock takes two requests. The first removes the client. The second stores a tombstone,
+    # which stops that client's delayed requests from adding it back.
     for tombstone in (False, True):
-        # Keep removal and tombstone in separate requests. Otherwise the server would mistake the evicted client's own
-        # release for a retry of ours, and report success instead of a lost lock.
+        # Do not merge the two requests. If we did, the client's own `release()` would look like a retry of our request.
+        # It would succeed, instead of reporting that the lock was lost.
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

@@ -128,7 +128,8 @@ async def hand_over(
     """
     if to is not None and not to:
         raise Misuse(
-            "the argument 'to' must name a candidate: give its host, or host:pid as Election.candidates() shows it"
+            "hand_over(to=...) must name a candidate to be the next leader: give its host, or host:pid as "
+            "Election.candidates() shows it"
         )
     if not 0 <= stay_out_s < math.inf:
         raise Misuse(f"stay_out_s must be 0 seconds or more and finite, not {shown(stay_out_s)}")
@@ -162,7 +163,8 @@ class _Asking:
         self._to = to
         self._stay_out_s = stay_out_s
         self._former: Leader | None = None  # the election's original leader, which is to be replaced
-        # The ids of the candidates that we have seen waiting to succeed the election's outgoing leader.
+        # The ids of the election's other candidates. We keep them to avoid mistaking one of them for the
+        # leader that should resign.
         self._rivals: set[str] = set()
         self._asked = ""  # the id of the election leader that we last asked to resign
         self._request: ClaimState | None = None
@@ -213,13 +215,12 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the candidate that was leading the election when the user
-        asked for a change of leader.
-
-        A candidate keeps that status even if it resigns and wins again under a new id.
+        """Return whether ``leader`` is the same candidate that the user originally asked to resign, even if it
+        has been re-elected since.
         """
-        # A leader gets a new id when it is re-elected, so recognize it by its process (`owner`). That process may also
-        # have other candidates in the election, so exclude their ids (`_rivals`).
+        # To check whether the old leader has won the election again, compare processes (`owner`), because
+        # its id changes. One process can run several candidates, so also check that the winner is not one of
+        # its competitors (`_rivals`).
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -243,8 +244,8 @@ class _Asking:
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # The user wants to replace a leader and keep it out of the election for `stay_out_s` seconds. If the wrong
-        # candidate wins next, we ask it to resign too, but do not keep it out.
+        # We may have to ask several leaders in a row to resign, until the user's preferred candidate wins. Only the
+        # original leader must then wait `stay_out_s` seconds before running again.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

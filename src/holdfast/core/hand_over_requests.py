@@ -62,10 +62,11 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
     return found
 
 
-async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether this process should let another candidate win the leader election ``elected``.
+async def should_step_aside(session: Session, elected: Turnstile, give_up_at: float) -> bool:
+    """Return whether this process should give up its turn to be leader, because ``hand_over(to=...)`` named
+    another waiting candidate.
 
-    It should if a user has picked a different waiting candidate as the next leader, with ``hand_over(to=...)``.
+    ``elected`` identifies the election.
     """
     if not session.engine.capabilities.groups:
         return False
@@ -73,8 +74,8 @@ async def is_another_named(session: Session, elected: Turnstile, give_up_at: flo
     if not names:
         return False
     waiting = (await session.call(session.engine.look(elected), give_up_at)).waiting
-    # Users may have picked several processes as the next leader. The earliest pick wins. Otherwise two of them could
-    # each keep letting the other go first.
+    # Several `hand_over(to=...)` calls may each name a different next leader. Obey the earliest call. If we obeyed them
+    # all, two named candidates could give way to each other forever.
     for name in names:
         if is_named(name, session.owner):
             return False

@@ -49,7 +49,10 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Receive a notification that a lock's lease may have ended. If it has, stop listing the lock as held."""
+        """Remove this lock from its owner's list of held locks, if its lease has ended.
+
+        This method is the callback for notifications about the lease.
+        """
         if self.claim_state.ended:
             self.holder.forget(self)
 
@@ -66,8 +69,8 @@ class LeaseHolder:
         # lost, the value is the lost lease.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        # If the lock holder is an asyncio task, we ask its task-local storage whether the task has finished. This field
-        # is a weak reference to that storage, or None for a thread.
+        # For an asyncio task, a weak reference to an object whose `has_ended()` tells us whether the task has
+        # finished. None for a thread.
         self.local_values: weakref.ref[Any] | None = None
         self._mutex = mutex  # needed because other threads also update this holder's list of locks
         # Register in the set of all lock holders. That lets another thread release our locks if our own
@@ -85,8 +88,8 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Reinitialize this object after a fork, so that the child process can exit ``with lock:``
-        blocks that the parent entered.
+        """Transfer this list of held locks to a forked child process. The child needs the list to exit any
+        ``with lock:`` block that was open during the fork.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -108,8 +111,8 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # The holder exited without releasing its lock, so warn if other clients wait for it. This lock reuses
-                # its lease (`sticky=True`), so attach the warning to the acquisition instead of the lease.
+                # A thread or task has ended without releasing this lock, so warn if other clients wait for it. With
+                # `sticky=True`, other threads or tasks share the same lease, so watch only the unreleased acquisition.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -133,10 +136,9 @@ class LeaseHolder:
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Record that this thread or task has finished with the lock ``key``. Raises KeyError if
-        it does not hold the lock.
+        """Record one release of the lock ``key`` by this thread or task. Raises KeyError if it does not hold the lock.
 
-        Return the lock's lease, and whether the caller must now release it on the server.
+        Return ``(lease, must_release)``. A reentrant lock must be released on the server only at its outermost release.
         """
         with self._mutex:
             if block is None and key not in self.held:
@@ -144,8 +146,8 @@ class LeaseHolder:
                 return lost, lost is not None
             found = self.top(key, block)
             if found is not None and found.lease is None:
-                # Support the pattern `with lock: lock.release(); ...; lock.acquire()`. When that block exits, its
-                # original lease is gone, so release the one from the inner `acquire()`.
+                # A `with lock:` block is ending, but the application already released the lock inside the block. If it
+                # has acquired the lock again since, release that newer lease.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None:
@@ -201,8 +203,8 @@ class AbandonedLeaseWatch:
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return False, so that a lock stays held even if the thread that acquired it exits. That thread may have
-        passed the lease to another one.
+        """Return whether the client may automatically release a lock whose thread has exited. The answer is always no,
+        because another thread may still be using the lock.
         """
         return False
 
@@ -289,13 +291,12 @@ class HeldLeases:
         if own.ended:
             own.ended.pop(key, None)
         if block is not None or not hasattr(lease, "_claim_state"):
-            # List the lock as held until it is released, even if its lease expires first. A `with` block needs to find
-            # the lock in the list when it exits. A pair of locks that `Both` holds is listed in this way too, because
-            # it has no `_claim_state` that could report its end.
+            # Keep this lock in the list of held locks even if it expires, because a `with` block looks it up there on
+            # exit. Also do so for a lease without `_claim_state`, since it cannot notify us when it expires.
             own.add(key, Acquisition(lease, block))
             return
-        # List the lock as held, and subscribe to the end of its lease. The lock then drops off the list even if the
-        # application never calls `release()`.
+        # Record that the caller holds the lock. The application may never call `release()`, so also register a listener
+        # that deletes the record when the lease ends.
         new = UnscopedAcquisition(own, key, lease)
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
@@ -305,13 +306,12 @@ class HeldLeases:
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Record that the current thread or task has finished with the lock ``key``. Raises KeyError if
+        """Record one release of the lock ``key`` by the current thread or task. Raises KeyError if
         it does not hold the lock.
 
-        If a ``with`` block is ending, ``block`` is its lock object, and the acquisition that this block made is
-        removed. Otherwise ``block`` is None, and the latest acquisition is removed.
+        At the end of ``with lock:``, pass ``lock`` as ``block``.
 
-        Return the lock's lease, and whether the caller must now release it on the server.
+        Return ``(lease, must_release)``. A reentrant lock must be released on the server only at its outermost release.
         """
         own = self._own()
         held = own.held.get(key)
@@ -343,8 +343,8 @@ class HeldLeases:
         """After a fork, record which locks the parent holds, so that the child can exit ``with``
         blocks that the parent entered.
         """
-        # We are in a forked child. Keep the parent's lists of held locks, but guard them with our own mutex. The locks
-        # themselves still belong to the parent.
+        # The parent process still owns its distributed locks. The forked child only keeps the records of them, in order
+        # to exit any `with lock:` block that was open during the fork.
         self._inherited = holders
         for holder in holders:
             holder.move(self._mutex, self._everyone)

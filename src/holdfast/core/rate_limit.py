@@ -31,8 +31,8 @@ def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimi
     # guarantee this, such as those that free a client's permits when it disconnects.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
-            f"the {engine.engine} engine has no rate limits, because it would forget a client's calls when "
-            "that client disconnects; use another engine for rate limits"
+            f"the {engine.engine} engine has no rate limits, because its count of calls would drop whenever a "
+            "client disconnects; use another engine"
         )
     if not isinstance(calls, int) or not 1 <= calls < UNBOUNDED:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
@@ -69,10 +69,10 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Count one call against a rate limit. Return False if ``permit`` expired before it could be used.
+    """Keep a rate limiter's ``permit`` until it expires, instead of releasing it. This is how a
+    call counts against the limit.
 
-    The rate limiter is a semaphore. Each call takes one permit and keeps it until it expires,
-    for example after a minute.
+    Return False if the permit was already lost.
     """
     try:
         await leases.detach(session, permit)

@@ -71,10 +71,9 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run the given configuration checks on every reachable server in ``nodes``, and return their results.
+    """Run each function in ``checks`` on every reachable server in ``nodes``, and return the findings.
 
-    Each check is a function that takes one server, and returns a `Finding` or None. A result that several servers
-    share is returned once, and lists them all.
+    Identical findings are merged into one that lists all the servers concerned.
     """
     readable = [node for node in nodes if node.says or node.unread]
     found: dict[Finding, list[str]] = {}
@@ -105,9 +104,10 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Return a list with one warning if any lock servers are unreachable, or else an empty list.
+    """Return a list with one warning about unreachable lock servers, or an empty list if all are reachable.
 
-    Locks need ``enough`` reachable servers. The severity is "unsafe" if fewer are left, and otherwise "risky".
+    The argument ``enough`` is how many servers a lock needs. With fewer left, the warning is
+    "unsafe" rather than "risky".
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:

@@ -172,10 +172,9 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Check a new lock event against the earlier ones, before it is sent to the user's callbacks.
+        """Return the event to report to the user's lock callbacks, or '' for a duplicate or out-of-order event.
 
-        Return '' to drop a duplicate or out-of-order event. Otherwise return its ``kind``, corrected if it
-        contradicts an earlier event.
+        The result is usually ``kind`` itself. But after "held", for example, "gave_up" is reported as "released".
         """
         # Events come from several threads, so they can repeat or contradict each other. For example, one thread may see
         # the lock granted just as another stops waiting for it.

@@ -191,8 +191,8 @@ def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    # A Celery task stores its id in the lock that it holds. The time left on that lock is only an estimate, because a
-    # task that is still alive will renew it.
+    # Find the lock holder with this task's id, and return the seconds until its lease expires. If that holder is still
+    # alive, it will renew the lease and keep the lock longer.
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 

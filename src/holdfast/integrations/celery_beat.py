@@ -51,8 +51,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         name = app.conf.get("holdfast_beat") or f"celery-beat:{app.main}"
         if name == "celery-beat:None" and not options.get("lazy"):
             log.warning(
-                "this Celery application has no name, so its beat would share one leader election with all "
-                "other unnamed applications on the same engine: set app.conf.holdfast_beat to a unique name"
+                "this Celery application has no name, so 'celery beat' would share its leader election with "
+                "other unnamed applications: set app.conf.holdfast_beat to a unique name"
             )
         self._client = connect(url, scope=None if url else "fleet")
         self._election = self._client.election(name, app.conf.get("holdfast_beat_ttl_s"))

@@ -36,22 +36,17 @@ WINDOWS_BYTES = 32_000
 class JobCommand:
     """A command template such as ``gzip {}``, which a batch job runs for its input lines, like xargs.
 
-    A lone ``{}`` is replaced by up to ``batch`` lines, each as its own argument. A ``{}`` inside a longer argument
-    takes one line, and ``batch`` must be 1.
-
-    No shell is started for the command, so spaces and quotes in input lines are safe. A command such as
-    ``sh -c 'gzip {}'`` is rewritten so that its shell does not run the lines as code. But ``sh -c {}`` does run them,
-    since each line is then the whole script.
-
-    With ``collect``, the command's output is stored instead of printed. A command that gets several lines must then
-    print one line for each, in order.
-
-    A command that runs longer than ``timeout_s`` seconds is terminated, and counts as failed.
+    Spaces and quotes in input lines are safe, even in ``sh -c 'gzip {}'``. But ``sh -c {}`` runs each line as a script.
     """
 
+    # The program and its arguments. They are run directly, without a shell.
     argv: tuple[str, ...]
+    # How many input lines may replace `{}`, each as its own argument. It must be 1 for an argument such as `{}.gz`.
     batch: int = 1
+    # Whether to store the command's output instead of printing it. If so, a command that gets several input lines must
+    # print one line for each, in order.
     collect: bool = False
+    # A command that runs longer than this many seconds is terminated, and counts as failed.
     timeout_s: float | None = None
 
     def __post_init__(self) -> None:
@@ -66,8 +61,8 @@ class JobCommand:
         inside = next((argument for argument in self.argv if "{}" in argument and argument != "{}"), None)
         if self.batch > 1 and inside is not None:
             raise Misuse(
-                f"the argument {inside!r} can take one item only, since it has other text around the "
-                f"placeholder '{{}}': leave --batch out, or write '{{}}' as an argument of its own"
+                f"--batch cannot be used with {inside!r} in your command, because that argument can take one "
+                f"item only: leave --batch out, or write '{{}}' as an argument of its own"
             )
 
     @cached_property

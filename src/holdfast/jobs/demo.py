@@ -185,8 +185,8 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # The worker is paused, but its subprocess is not. Deleting this file tells the subprocess to finish. That
-        # leaves the worker with unsaved results, which is the situation to demonstrate.
+        # Deleting this file lets the paused worker's subprocess finish its task. The worker cannot save the results
+        # while it is paused, as the demo intends.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) with unsaved results, for longer than its lease of {TTL_S:g} s"
@@ -266,8 +266,10 @@ class _Demo:
         return 0 if state is None else self.records.count(state).done
 
     def _all_at_work(self) -> bool:
-        """Return whether a batch job is fully under way, so that a demonstration of crash recovery can begin to
-        kill and pause its workers.
+        """Return whether ``holdfast demo`` can start injecting faults.
+
+        All workers must have joined, and all input files must be queued. The workers to be
+        killed and paused must be busy.
         """
         state = self.records.state()
         return (
@@ -294,8 +296,8 @@ class _Demo:
                 worker.send_signal(signal.SIGCONT)
                 time.sleep(0.03)
         raise DemoFailed(
-            "the demo could not pause a worker, because the worker was writing to the database at every attempt: "
-            "run the demo again"
+            "'holdfast demo' found no safe moment to pause a worker process for its fault test, because the "
+            "database was always busy: run the demo again"
         )
 
     def _summary(self, number: int, worker: subprocess.Popen[bytes]) -> dict[str, Any]:
@@ -310,8 +312,8 @@ class _Demo:
         """Overwrite one stored result of ``holdfast demo`` with a wrong value, to show that the
         final verification notices.
         """
-        # The server lets only a batch job's workers change the job's results. So join as a worker. All other workers
-        # have exited, so this one gets access to every result.
+        # Only a worker may overwrite a result, so pose as one. The demo's real workers have finished by now, so all
+        # results get assigned to us.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)

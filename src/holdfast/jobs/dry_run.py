@@ -37,9 +37,9 @@ def planned_commands(
 def _planned_items(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[Iterable[JobItem]]:
-    """Yield a batch job's unprocessed work items, so that ``--dry-run`` can print the commands that would run.
+    """Yield the work items that a batch job has yet to process, for ``--dry-run``.
 
-    They come in groups, one per partition of the work queue. A command never mixes items from different partitions.
+    The items come in groups. As in a real run, items from different groups never share a command line.
     """
     state = records.state()
     job = None if state is None else records.count(state)

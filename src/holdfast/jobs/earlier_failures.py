@@ -41,27 +41,30 @@ class EarlierFailures:
 
     @property
     def are_decided(self) -> bool:
-        """Whether a batch job has already chosen which failures from its earlier runs to retry."""
+        """Whether the list of failed work items to retry is final. It is final after `decide` has been called."""
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Suspend the retrying of failures from a batch job's earlier runs, until `decide` is called.
-        This method does not block.
+        """Put a batch job's previously failed work items on hold, and return at once.
+
+        They stay on hold until `decide` chooses which of them to retry.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Choose which failures from a batch job's earlier runs to retry. All are retried, except those that
-        ``notes`` marks as skipped.
+        """Load the ids of the failed work items that a rerun of a batch job will skip. All
+        other failed items are retried.
 
-        ``state`` identifies the job's current run. Call this only after all processes have uploaded their input.
+        ``notes`` is the server's record of those ids, and ``state`` identifies the run. Call this only after the job's
+        whole input has been read.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return whether a batch job should run the work item ``item`` now, decide later, or skip it.
+        """Return what a batch job should do with ``item``: `RUN`, `WAIT` or `LEAVE_OUT`.
 
-        Only an item that failed in an earlier run can be delayed or skipped.
+        Only items that failed in an earlier run wait or are left out. They wait until `decide`
+        has chosen which to retry.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

@@ -83,8 +83,8 @@ class JobMember:
         self._error: BaseException | None = None
         self._printer = printer
         self._counters: JobCounters | None = None  # The batch job's latest progress counters from the server.
-        # The batch job's progress at the last poll, cached to avoid asking the server about finished work again. The
-        # cache is not used while new work is being submitted.
+        # The batch job's counters from the last poll. Counters of finished work cannot change, so we do not fetch them
+        # again. This is None while work is being added, because any counter may then change.
         self._known: JobCounters | None = None
         # The highest count of work items that the server has ever reported. A lower count later
         # means that it has lost data.
@@ -164,15 +164,15 @@ class JobMember:
         try:
             before = self._count(None)
             self._summary.done_before = before.done
-            # Note whether the batch job's dead-letter queue has any entries. An empty queue does not
-            # have to be downloaded later.
+            # Note whether earlier runs left any permanently failed items. If not, `_publisher` can skip fetching
+            # their list from the server.
             self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
             self._runner.earlier.load(notes)
             if before.done and notes.has_other_command(self._command.digest):
                 self._tell(
-                    f"an earlier run of this job used a different command, and {before.done} items are "
-                    "already done; your command runs only for those that are left"
+                    f"{before.done} items are already done, by an earlier run of this job with a different "
+                    "command; your command runs only for the remaining items"
                 )
             for thread in threads:
                 _start(thread)
@@ -310,10 +310,10 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Choose which failures from a batch job's earlier runs to retry.
+        """Decide which failed items to retry when a batch job is run again.
 
-        The choice needs the complete list of work items. So it is postponed if ``publishing`` is True, which means that
-        items are still being uploaded.
+        Only items that the user has submitted again are retried. So put off the decision while ``publishing`` is True,
+        meaning that input is still arriving.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -322,10 +322,10 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Fetch and return a batch job's progress counters. Also refresh this process's copy of the work
-        queue if it is out of date.
+        """Fetch this batch job's progress counters from the server, and return them. Refresh any cached work items
+        that turn out to be stale.
 
-        ``known`` is an earlier result to use as a cache, or None.
+        ``known`` is an earlier result to reuse where possible, or None.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)

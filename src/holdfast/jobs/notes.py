@@ -81,20 +81,23 @@ class JobNotes(NamedTuple):
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy with ``codes`` added to the list of failures that aborted a batch job.
+        """Return a copy of this `JobNotes` with more failed work items recorded. ``codes`` maps
+        their ids to their exit codes.
 
-        ``codes`` maps the id of each failed work item to its exit code.
+        Use it for failures that made the batch job stop.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Check each failed work item of a batch job with ``is_wanted(id)``. Return a copy of this record that marks
-        the unwanted items as skipped.
+        """Return a copy of this `JobNotes` that lists the failed items to skip in run number
+        ``session`` of a batch job.
 
-        ``session`` is the number of the job's current run. ``dead`` has the ids in the job's dead-letter queue.
+        An item is skipped if ``is_wanted(id)`` is false. ``dead`` has the ids of permanently failed
+        items, which are checked too.
         """
         if self.session == session and self.unlisted is not None:
-            # A work item is skipped only if no worker wants it. So check only the items that are still unwanted.
+            # Another worker has already listed the items to skip, in `unlisted`. We may only shorten that list, because
+            # an item is retried if any worker asks for it.
             candidates = self.unlisted
         else:
             candidates = tuple(dict.fromkeys([*self.failed, *dead]))

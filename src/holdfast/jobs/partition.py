@@ -71,7 +71,7 @@ class OwnedPartition:
 
     @property
     def lost(self) -> bool:
-        """Whether this worker's lease on a share of the work has ended, either by being lost or by being released."""
+        """Whether the lease has ended. A normal release also counts as "lost" here."""
         return self.lease.state in ("LOST", "RELEASED")
 
     @property
@@ -83,8 +83,8 @@ class OwnedPartition:
 
     @property
     def is_open(self) -> bool:
-        """Whether this worker process can save results yet. This becomes True when it first loads
-        work items from the server.
+        """Whether `load` has connected this object to the batch job's results on the server. Until
+        then, no results can be saved.
         """
         return self._opened is not None
 
@@ -140,10 +140,10 @@ class OwnedPartition:
         heapq.heappush(self._retries, (at, tries, item))
 
     def is_behind(self, published: PublishedInput, state: JobState) -> bool:
-        """Return whether this local copy of a work queue must be reloaded from the server.
+        """Return whether this process must reload a batch job's to-do list from the server.
 
-        A reload is needed after items were added, or after the user asked to retry failed items. ``published`` and
-        ``state`` are the server's latest data.
+        That is so if ``published`` shows new items, or ``state`` shows that the user has put
+        failed items back on the list.
         """
         return self.blocks != published.blocks or self._counters.retrial != state.retrials
 
@@ -287,10 +287,10 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Wait until the server responds again after a failed write. Then reopen the record in which
-        this worker saves its results.
+        """Ask the server again for permission to write a batch job's results. Keep asking while
+        the server is unreachable.
 
-        Raises `LeaseLost` if the worker's lease ends first.
+        Raises `LeaseLost` if this process's lease ends first.
         """
         assert self._cell is not None
         while not self.lost:

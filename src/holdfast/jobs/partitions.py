@@ -99,7 +99,11 @@ class OwnedPartitions:
             part.hand_over()
         except HoldfastError as trouble:
             log.info(
-                "partition %d of job %s was released, but that could not be recorded: %s", partition, self._job, trouble
+                "could not tell the server that this process is leaving partition %d of job %s; the next "
+                "owner may assume a crash: %s",
+                partition,
+                self._job,
+                trouble,
             )
 
     def discard(self, part: OwnedPartition) -> None:
@@ -142,10 +146,10 @@ class OwnedPartitions:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Block until there is a task for the calling worker thread, and return it. Return None on shutdown. Call
-        `task_done` after each task.
+        """Wait for the next batch of input lines to process, and return it. Return None on shutdown.
 
-        Work items are combined into one task up to a limit of ``count`` items or ``room`` bytes.
+        ``count`` limits the number of lines, and ``room`` limits their total size in bytes. Call
+        `task_done` after each batch.
         """
         with self._changed:
             while not self.stopping:

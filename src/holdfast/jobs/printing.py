@@ -105,8 +105,7 @@ class OrderedPrinter(OutputPrinter):
         # These arrays locate each item's output in the temporary file, by offset and size. The index is the item's
         # position in the input. A size of -1 means that the output has not arrived yet.
         self._starts, self._sizes = array("q"), array("q")
-        # The command outputs to print last, each as (offset, size) in a temporary file. For example, the output of work
-        # submitted on another machine comes after that of local work.
+        # This list holds the (offset, size) of each buffered output that will be printed at the very end.
         self._others: list[tuple[int, int]] = []
         self._next = 0
 
@@ -141,13 +140,12 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            # Command outputs are normally printed in the order in which the user listed the work items. This process
-            # was given no such list, so print right away.
+            # The input list is empty, so there is no order to keep. Print right away.
             self._print(start, size)
             return
         if position is None or self._sizes[position] >= 0:
-            # Command outputs are printed in the order in which the user listed the work items. This item is not on the
-            # list, or has run twice. So print its output last.
+            # Output is printed in input order, with one slot per input line. This output has no free
+            # slot, so print it at the end.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size

@@ -96,9 +96,8 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Tell the server which failures from a batch job's earlier runs this process wants to retry.
-
-        For example, a file that could not be processed last time is retried if the user has listed it again.
+        """Check which of a batch job's previously failed items are still in this process's input. Tell the server, so
+        that those items are retried.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []

@@ -86,24 +86,23 @@ class StreamPublisher:
             with lease:
                 for partition in partitions:
                     opened = self._records.input_cell(state, partition).open(lease)
-                    self._learn(state, partition, PublishedInput.load(opened.value).blocks)
+                    self._find_already_uploaded(state, partition, PublishedInput.load(opened.value).blocks)
                     if _add(opened, self._blocks(state, partition), may_go_on):
                         on_published(partition)
 
-    def _learn(self, state: JobState, partition: int, blocks: int) -> None:
-        """Download the items that a shared work queue already has, and mark them locally as uploaded. This
-        avoids uploading duplicates.
+    def _find_already_uploaded(self, state: JobState, partition: int, blocks: int) -> None:
+        """Find out which input lines the server already has, to avoid uploading them twice.
 
-        ``partition`` selects one part of the queue, and ``blocks`` is the number of chunks stored in that part.
+        The server stores the lines in numbered blocks. ``blocks`` is how many it has for ``partition``.
         """
         for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
             self._read[partition] = number
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
-        """Yield blocks of items for the caller to upload to one ``partition`` of a shared work queue.
+        """Yield the input lines of a batch job's ``partition`` that still need uploading, in blocks.
 
-        A block counts as uploaded as soon as the caller asks for the next one.
+        Upload each block before asking for the next, because it will not be yielded again.
         """
         while block := self._given.next_block(partition, state.partitions):
             yield block

@@ -101,7 +101,8 @@ def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
 
     Return (shell name, index of the script in ``argv``, whether we can parse that shell's syntax), or None.
     """
-    # Ignore an argument that is only the placeholder `{}`. A user who writes `sh -c {}` wants to run arbitrary code.
+    # Find the arguments that contain `{}` among other text. A bare `{}`, as in `sh -c {}`, is not an injection: the
+    # user means to run the input as code.
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):
         name = os.path.basename(argument).removesuffix(".exe")

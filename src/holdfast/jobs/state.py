@@ -85,10 +85,10 @@ class PartitionCounters(NamedTuple):
         return json.dumps(self).encode()
 
     def dead(self, retrials: int) -> int:
-        """Return how many work items have failed permanently.
+        """Return the number of failed items, or 0 if they are about to be retried.
 
-        ``retrials`` is the number of times that the user has asked to retry all failures. If that number has risen
-        since the failures were counted, they will run again, so return 0.
+        ``retrials`` counts the user's "retry all" requests. A retry is due if it differs from ``self.retrial``,
+        the number already handled.
         """
         return self.failed if self.retrial == retrials else 0
 

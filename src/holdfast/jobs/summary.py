@@ -19,9 +19,10 @@ def summarize(
     counters: JobCounters,
     is_given: Callable[[str], bool] | None = None,
 ) -> None:
-    """Fill in ``summary``, the final report of a batch job, with the totals and failures of all its workers.
+    """Fill in ``summary``, a batch job's final report, with the totals and failures of all workers.
 
-    ``is_given(id)`` selects which failed work items to report. If it is None, report all that this run has not skipped.
+    Failed items are left out if the user has removed them from the input. ``is_given(id)`` returns False for a removed
+    item. Without that callback, the server is asked.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -36,7 +37,6 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # The report already lists the maximum number of failures, and their total is known. So there
-                # is no need to read the rest.
+                # `summary.failures` is full, and `unlisted` cannot grow, so the loop has nothing left to do.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

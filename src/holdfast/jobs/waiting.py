@@ -49,8 +49,8 @@ def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Ca
         if silent_until < monotonic():
             silent_until = float("inf")
             tell("still waiting for the first item on stdin; with < /dev/null this process joins without items")
-    # Input that arrives very fast probably comes from a file, and will end soon. So keep waiting for its end,
-    # for up to `FAST_S` seconds.
+    # It is best to read the whole input before uploading any of it. So keep waiting while lines arrive very fast, as
+    # from a file, for up to `FAST_S` seconds.
     fast_until = monotonic() + FAST_S
     while True:
         count, until = len(given), monotonic() + READ_S

@@ -56,7 +56,7 @@ class ItemRunner:
         wake: Callable[[], None],
         printer: OutputPrinter | None,
     ) -> None:
-        self.is_unused = True  # True until this worker starts its first subprocess.
+        self.is_unused = True  # True until the user's command is first run.
         self.earlier = EarlierFailures()
         # A batch job can stop because its command failed for an input item. This maps the ids of such items to their
         # exit codes, until they are saved on the server.

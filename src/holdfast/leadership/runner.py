@@ -127,8 +127,8 @@ class LeaderRunner:
             if may_run:
                 code = self._keep_running(term)
         finally:
-            # A new leader must wait for the child processes of a crashed leader to end. If our wait was cut short,
-            # resign silently, which makes the next leader wait instead.
+            # After a leader crashes, its successor must wait for the orphaned processes to end. If we were that
+            # successor and did not finish waiting, pass the duty on: `silently` makes our exit look like a crash too.
             self._give_up(term, silently=bool(term.silent) and not may_run)
         self._signals.raise_if_stopped()
         if code is None and term.request is not None:
@@ -172,7 +172,8 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # If we resign silently, the next elected leader assumes that we crashed, and pauses before it starts work.
+        # With `silently`, we leave no notice of our resignation. The next leader then treats it as a crash, and
+        # waits before starting work.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 

@@ -100,10 +100,10 @@ class LeadershipTerm:
         return ""
 
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
-        """Publish the elected leader's ``state``, such as "running", for other processes to see.
+        """Publish the leader's ``state``, such as "running", for other processes to see.
 
-        ``step`` is a short progress message for the election's history of leader changes. Pass ``serves=True`` once
-        the leader has finished starting up. Later progress messages are not recorded.
+        ``step`` is a progress message for the log of the leader's startup. ``serves`` marks the last step of the
+        startup: future calls publish only ``state``.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves

@@ -235,9 +235,9 @@ def fill(
     """Stand in for the C function that builds the lookup table for Maglev consistent hashing.
 
     This stub ignores its arguments and returns None. The caller then builds the table in Python.
+
+    In the C version, each server probes the table for free entries, starting at ``at[i]`` with the stride ``steps[i]``.
     """
-    # For each node, `at` has the table index at which the node starts to search for a free entry. `steps` has the
-    # stride of that search.
     return None
 
 

@@ -141,7 +141,7 @@ class Anchor(Placement):
         if not removed:
             raise Misuse(
                 f"cannot add a node, because the limit capacity={self._capacity} is reached: create a new "
-                "Anchor with a higher capacity, but note that this moves most keys"
+                "holdfast.placement.Anchor with a higher capacity; this moves most keys to other nodes"
             )
         return removed[-1]
 
@@ -177,10 +177,10 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Compute the length of a list after removing the indexes in `gone`, in order. Removing the last slot shortens
-        # the list. Any other removal leaves a hole, and the list then stops shrinking. For example,
-        # `_used([4, 3, 0], 5)` is 3. Shortening the list of nodes in this way changes the result of no lookup.
+        # Return how many of `size` servers to keep in the list. `gone` has the indexes of removed servers, in order of
+        # removal. For example, `_used([4, 3, 0], 5)` is 3.
         for slot in gone:
+            # Trim only while servers were removed from the end of the list. Doing so moves no key to another server.
             if slot != size - 1:
                 break
             size -= 1

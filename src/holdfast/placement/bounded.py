@@ -52,8 +52,8 @@ class BoundedLoads:
         self._table: Table | None = None
         # The largest fraction of all keys that each server may hold, by server name.
         self._bounds: dict[str, Fraction] = {}
-        # A server's share of all keys grows when keys are removed from other servers. Once the total number of keys
-        # falls to this value, check whether any share has become too large.
+        # Removing keys lowers the number of keys allowed per server. Rebalancing is needed only once the total number
+        # of keys drops to this threshold.
         self._rebalance_at_or_below = -1
 
     @property
@@ -122,11 +122,10 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Remove ``key`` from its server, and rebalance the remaining keys over the servers.
-        Return the keys that moved.
+        """Remove ``key`` from the server that it was assigned to. Return any other keys that moved as a result.
 
-        With fewer keys in total, each server's fair share is smaller. A server that is now too far
-        above its share gives up keys.
+        A server may hold only a certain fraction of all keys. With fewer keys in total, a full server can exceed that
+        limit and must give up keys.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -152,8 +151,7 @@ class BoundedLoads:
             placement = self._current()
             if len(self) and not len(placement):
                 raise Misuse(
-                    f"there are no nodes left, so the {len(self)} keys that are already placed cannot be "
-                    "reassigned: call add_node first"
+                    f"cannot reassign {len(self)} keys, because all nodes have been removed: call add_node first"
                 )
             return self._settled(placement)
 
@@ -196,8 +194,7 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The set of servers has changed, so the keys may be spread unevenly. Make sure that they get
-            # rebalanced, whatever their number.
+            # The servers have changed, so force a rebalance. Any number of keys is below `sys.maxsize`.
             self._rebalance_at_or_below = sys.maxsize
         return placement
 

@@ -83,8 +83,8 @@ def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None,
     names = tuple(cast(list[str | None], slots))
     if sorted(name for name in names if name is not None) != sorted(nodes):
         raise Misuse(
-            "the saved assignment of keys to nodes is invalid: its list 'slots' must contain each node once, "
-            "with null in place of each removed node"
+            "cannot load the saved consistent-hashing configuration: its list 'slots' must contain each node "
+            "once, and nothing else but null"
         )
     return names
 

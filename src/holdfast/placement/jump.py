@@ -92,8 +92,8 @@ class Jump(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         if None in names:
             raise Misuse(
-                "Jump() can't have empty slots in its list of nodes: only its last node can be removed; to "
-                "remove other nodes, use Choose() instead"
+                "jump hashing can only remove the last node, so its node list can't have empty slots: to "
+                "remove other nodes, use holdfast's Choose class instead of Jump"
             )
         return JumpFinder(len(names))
 

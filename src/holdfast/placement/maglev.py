@@ -78,7 +78,9 @@ class Maglev(Placement):
         size = self._table_size
         if len(nodes) > size:
             enough = next(filter(is_prime, range(min(100 * len(nodes), MAX_SIZE - 1000), MAX_SIZE)))
-            raise Misuse(f"a table of size {size} is too small for {len(nodes)} nodes: give table_size={enough}")
+            raise Misuse(
+                f"a Maglev hash table of size {size} is too small for {len(nodes)} nodes: give table_size={enough}"
+            )
         slots = {name: slot for slot, name in enumerate(names) if name is not None}
         order = sorted(slots)
         shares = dict(zip(nodes, self._shares(nodes), strict=True))

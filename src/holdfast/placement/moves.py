@@ -132,12 +132,12 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
         return ()
     stay = [name for name in old if name in new]
     left = [name for name in old if name not in new][: len(came)]
-    # The moves that delete a copy of the key come last, because the other moves may still need to read that copy.
+    # Each new replica of a key may replace an old one, which is then deleted. Those that replace none (None) go first,
+    # while all old replicas can still be read.
     drops: list[str | None] = [*[None] * (len(came) - len(left)), *left]
     moves: list[Move] = []
     for target, drop in zip(came, drops, strict=True):
-        # When rebalancing, it is best to copy a key from a server that will still store it afterwards (`stay`). Any
-        # other source would have to put off deleting the key until all copies are made.
+        # Prefer to copy the key from a server that keeps it. The other servers are about to delete it.
         sources = stay or ([drop] if drop is not None else left)
         # If possible, copy the key from a server in the same availability zone as the target.
         zone = zones.get(target)

@@ -201,7 +201,7 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
     # arc ends, together with `(old server, new server)`, or None if the keys there do not move.
     end = -1
     for step in steps:
-        # If several replicas of a hash range move, the plan has a step for each. Draw only the first of these steps.
+        # A range of hashes appears in `steps` once for each replica that moves. Yield each range only once.
         if isinstance(step, RangeStep) and step.first > end:
             if step.first > end + 1:
                 yield step.first - 1, None

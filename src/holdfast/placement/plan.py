@@ -259,7 +259,7 @@ class Plan:
         for count in (replicas, copies, 0 if keys is None else keys):
             if not is_whole(count) or count < 0:
                 raise Misuse(
-                    "cannot load the saved plan for moving keys: 'replicas', 'copies' and 'keys' must be "
+                    "invalid data for Plan.from_dict(): the counts 'replicas', 'copies' and 'keys' must be "
                     f"non-negative whole numbers, but one of them is {shown(count)}"
                 )
         if isinstance(ideal, bool) or not isinstance(ideal, int | float):
@@ -348,7 +348,7 @@ def _read_step(number: int, data: Mapping[str, Any], ranges: bool) -> Step:
             return RangeStep(number, source, target, drop, _read_hash(data["first"]), _read_hash(data["last"]))
         keys = tuple(_read_key(key) for key in data["keys"])
     except ValueError as wrong:
-        raise Misuse(f"step {number} of the saved plan has an invalid hash or key: {wrong}") from None
+        raise Misuse(f"invalid data for Plan.from_dict(): step {number} has an invalid hash or key: {wrong}") from None
     return KeyStep(number, source, target, drop, keys)
 
 
@@ -370,7 +370,7 @@ def _check_order(steps: tuple[RangeStep, ...]) -> None:
     for step in steps:
         if (step.first, step.last) != span and not end < step.first <= step.last:
             raise Misuse(
-                "cannot load the saved plan for moving keys: its hash ranges must be sorted and not overlap; in "
-                f"its list 'steps', step {step.number} is wrong"
+                "invalid data for Plan.from_dict(): the steps' hash ranges must be sorted and not overlap; "
+                f"step {step.number} is wrong"
             )
         span, end = (step.first, step.last), step.last

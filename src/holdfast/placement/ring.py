@@ -91,8 +91,8 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # This lists the options that two hash rings must share to count as identical. The option `points` is not
-        # needed: it only sets the number of virtual nodes per server, and those numbers are compared anyway.
+        # No options need to be compared to tell whether two hash rings are equal. Comparing
+        # their virtual nodes is enough.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:

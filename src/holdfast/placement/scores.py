@@ -36,8 +36,8 @@ LINES = 10
 Within an interval, the logarithm is interpolated linearly. The result is at most 2e-7 too low.
 """
 _MASK = (1 << 64) - 1
-# This module computes logarithms by interpolating in a lookup table. The precision below works out to 26 bits, the most
-# that cannot overflow a 64-bit multiplication.
+# Logarithms are interpolated between the entries of a lookup table, using this many fraction bits. More would
+# overflow a 64-bit multiplication.
 _INTERPOLATION_BITS = BITS - LINES - 11
 
 
@@ -75,8 +75,8 @@ def minus_log2(value: int) -> int:
 class Scores:
     """Finds the node for a key by rendezvous hashing: each node gets a score for the key, and the lowest wins."""
 
-    # In rendezvous hashing, a node's score for a key depends on the node's weight and on a hash of node and key. If all
-    # weights are equal, this class skips the scores and just compares the hashes. The highest hash then wins.
+    # The score is computed from a hash: the higher the hash, the lower the score. So if all nodes have the same weight,
+    # this class takes a shortcut and picks the highest hash.
 
     __slots__ = ("_seeds", "_slots", "_weights", "seeds")
 

@@ -88,8 +88,8 @@ class PlacementView(Lookup):
         if not left:
             raise (
                 Misuse(
-                    "cannot choose a node for the key, because every node is excluded: leave at least one node out "
-                    "of exclude="
+                    "cannot look up which node stores the key, because every node is excluded: remove at "
+                    "least one node from exclude="
                 )
                 if state.nodes
                 else self._refuse_empty()

@@ -46,19 +46,17 @@ def run(
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
-    Pass ``holders=N`` to let N commands hold the lock at a time, or None for no limit. ``tell`` is called with a
-    message for the user if the command has to wait for the lock, or leaves processes behind. The command finds the
-    fencing token in the environment variable HOLDFAST_TOKEN.
+    Up to ``holders`` commands may hold the lock at once; None means no limit. The command gets the fencing
+    token in the environment variable HOLDFAST_TOKEN. ``tell`` is called with a message if the command has to
+    wait, or leaves processes behind.
 
-    If the lease is lost, the command and its descendants are stopped. They get SIGTERM, and then SIGKILL after a grace
-    period, which ``grace_s=`` sets in seconds. If this process has a terminal, holdfast never signals the descendants,
-    only the command itself.
+    If the lock is lost, the command gets SIGTERM, and SIGKILL ``grace_s`` seconds later.
 
-    The effect of a signal depends on when it arrives:
+    A signal that arrives while waiting for the lock ends this process, with code 128 + the signal's number. Later
+    signals are forwarded to the command.
 
-    - While this process waits for the lock, it exits with code 128 + the signal's number.
-    - While the command runs, the signal is forwarded to it. If it is a terminating signal such as SIGINT, any processes
-      that outlive the command are stopped before the lock is released.
+    After a lost lock or a terminating signal, the command's descendants are stopped too, before the lock is released.
+    In a terminal, however, they are always left alone.
 
     Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """

@@ -58,10 +58,10 @@ class HeldLock(NamedTuple):
 class RunLock:
     """A distributed lock that ``holdfast run`` holds while it runs a command.
 
-    ``holders`` is how many commands may run at once, or None for no limit. ``tell`` is called with a message for the
-    user if the command has to wait.
+    With ``holders=1``, the command excludes all others, like a writer. Otherwise it is a reader, and up to ``holders``
+    readers may run at once. None means no limit.
 
-    With ``holders=1`` it acts like the write side of a readers-writer lock, and otherwise like the read side.
+    ``tell`` is called with a message for the user if the command has to wait.
     """
 
     def __init__(
@@ -85,12 +85,11 @@ class RunLock:
         self._client = client
         self._tell = tell
         self._is_alone = holders == 1
-        # This readers-writer lock is built from a mutex and a semaphore. The mutex is the ordinary lock
-        # `client.lock(name)`. Writers keep it, while readers hold it only for a moment. It supplies the fencing tokens
-        # for both.
+        # Readers and writers both start by taking this mutex, which gives them a fencing token. A writer keeps the
+        # mutex, and a reader soon releases it. It is the same lock as `client.lock(name)`.
         self._lock = lock_options.mutex(engine, name, {"ttl_s": ttl_s, "payload": b"" if self._is_alone else JOINING})
-        # Each reader of this readers-writer lock holds some permits of a semaphore. A writer waits for the readers to
-        # finish by asking for all the permits. On the engine, this semaphore is called `shared:NAME`.
+        # Readers hold permits of this semaphore, named `shared:NAME`. A writer waits for the readers to finish by
+        # asking for all the permits.
         self._share: LockSpec | None = None
         if engine.weighted:
             whole = lock_options.writer(engine, name, {"ttl_s": ttl_s})
@@ -118,8 +117,8 @@ class RunLock:
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # Readers hold this lock and the caller cannot wait, so it cannot get write access. Do not even try, because
-            # a writer's attempt briefly blocks new readers.
+            # We want exclusive access and cannot wait, but the lock is in shared use. Give up now: a doomed attempt
+            # would only get in the way of other processes.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -132,10 +131,10 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire the read side of this readers-writer lock by the deadline ``until``. Return
-        the lease and fencing token.
+        """Acquire this lock in shared mode by the deadline ``until``. Return the lease and fencing token.
 
-        Return None if a writer may have slipped in at the same time. The caller should then try again.
+        A mutex keeps writers out during this call. If the mutex is lost midway, return None;
+        the caller should try again.
         """
         assert self._share is not None
         lease = self._take(self._lock, until)
@@ -180,14 +179,14 @@ class RunLock:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # A matching HOLDFAST_TOKEN could be a coincidence, because leader elections set that variable too. Only the
-        # process ID can prove that the lock was taken by an ancestor of this process.
+        # A parent process that holds the lock passes its token down in HOLDFAST_TOKEN. But a leader election sets that
+        # variable too, so also check the holder's process ID.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _is_busy_only_briefly(self) -> bool:
-        """Return whether this readers-writer lock is busy only because other readers are in the middle of acquiring it.
+        """Return whether a reader can expect to get this readers-writer lock in a moment.
 
-        Return False if a writer holds or wants the lock, or if a reader is waiting for a free slot.
+        That is so if no writer holds or wants the lock, and no reader is held up by the limit on the number of readers.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

@@ -49,9 +49,7 @@ class SharedLease(NamedTuple):
 
     @property
     def due(self) -> float:
-        """The time at which to renew this lease on behalf of the process that holds it, unless
-        that process renews it first.
-        """
+        """The time at which this backup process should renew the lease, if the main program has not done so by then."""
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 
 
@@ -187,7 +185,7 @@ def main() -> None:
         engine = engine_for(settings["url"], settings["namespace"])
         if engine.identity != settings["identity"]:
             raise RuntimeError(
-                f"the client's URL leads to {settings['identity']} in the main program, but to "
+                f"the client's URL points to the server {settings['identity']} in the main program, but to "
                 f"{engine.identity} in the helper process that renews leases: use a URL that means the same "
                 "in both processes"
             )

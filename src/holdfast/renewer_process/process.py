@@ -73,8 +73,8 @@ class RenewerProcess:
             if row >= ROWS:
                 if not self._warned_full:
                     log.warning(
-                        "this client holds more than %d leases, the most that its helper process can renew: "
-                        "the additional leases are renewed only by the client itself",
+                        "this client holds more than %d leases: if this program stalls, holdfast can keep "
+                        "only that many alive, and the rest may expire",
                         ROWS,
                     )
                     self._warned_full = True

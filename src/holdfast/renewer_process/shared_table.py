@@ -131,10 +131,9 @@ class SharedTable:
         self._write(_start_of(row), b"")
 
     def renewed_until(self, row: int, number: int) -> float:
-        """Look up when a lease expires, according to the helper process that renews leases. Return 0 if the
-        helper has never renewed it.
+        """Return the expiry time that a lease got when the helper process last renewed it, or 0 if that never happened.
 
-        ``row`` is the lease's position in the table. Rows are reused, so ``number`` identifies the lease itself.
+        ``row`` is the lease's position in shared memory. Rows are reused, so ``number`` identifies the lease itself.
         """
         text = self._read(_start_of(row) + LEASE_BYTES, ROW_BYTES - LEASE_BYTES)
         renewed, deadline = _RENEWAL.unpack(text) if text else (0, 0.0)

@@ -96,9 +96,8 @@ class ThreadMailbox:
     __slots__ = ("_interrupt", "_queues")
 
     def __init__(self) -> None:
-        # The notification queue is created lazily, and only the first element of this list is used. Two threads can
-        # thus both append a new queue, and still end up sharing the same one. A thread that gets a lock without waiting
-        # never needs the queue.
+        # The queue is created on first use, since it is often not needed. If two threads race to create it, each
+        # appends one to this list, and both use the first.
         self._queues: list[ThreadQueue[Signal]] = []
         # While a thread is blocked reading notifications from the server, other threads can call this function to wake
         # it. It is None if no such read is in progress.
@@ -154,11 +153,10 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """A thread started by holdfast. It behaves like any `Thread`, but its type lets holdfast tell it apart from
-    the application's threads.
+    """A thread started by holdfast, as opposed to one of the application's threads.
 
-    An application's thread that waits may take on the job of reading the server's notifications for all threads. A
-    thread of this class never does.
+    holdfast checks for this type when it picks a waiting thread to read from the lock server. Only
+    application threads get that job.
     """
 
 

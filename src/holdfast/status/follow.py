@@ -67,12 +67,12 @@ class StatusEvent(NamedTuple):
 
 
 class StatusFollower:
-    """Polls an engine for the status of its locks, elections and groups, and reports what changes.
+    """Polls a lock server for the status of its locks and leader elections, and reports what changes.
 
-    Call `look` to poll once and get the changes. The attribute ``view`` holds the latest full status.
+    Call `look` to poll once. The attribute ``view`` holds the latest full status.
 
-    By default, each poll reads everything whose name starts with ``prefix``, but at most `MOST_LOCKS` locks. To read
-    the status in another way, pass your own function as ``see``.
+    Only names that start with ``prefix`` are included, and at most `MOST_LOCKS` locks. The optional callback ``see``
+    replaces the function that fetches the status.
     """
 
     def __init__(
@@ -130,8 +130,10 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Subscribe to the lock server's change notifications for the elections, groups and sets of partitions in the
-        status report ``view``. Drop the subscriptions for anything that is no longer in the report.
+        """Ask the lock server to notify us when something in the status report ``view`` changes,
+        such as an election's leader.
+
+        Only the items in ``view.announcing`` support this. Cancel all other subscriptions.
         """
         if not self._session.engine.capabilities.signals:
             return

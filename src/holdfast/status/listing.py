@@ -97,10 +97,11 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the locks that belong in a status listing, although their names do not match its filter ``prefix``.
+    """Yield the locks of partitioned jobs that a search for the name ``prefix`` has missed.
+    ``fleet`` is the search result.
 
-    The argument ``fleet`` has the entries that did match. An entry may be a job that is split into partitions, with one
-    lock each. Those are the locks to add.
+    For example, searching for "partitions:mail" finds the job "mail", but not its locks, which are named
+    "partition:mail/0" and so on.
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

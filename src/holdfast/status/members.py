@@ -58,8 +58,8 @@ class LeaseLengths:
         longest, _ = self._seen[claim.id]
         if not self._shows_renewals:
             return claim.remaining_s
-        # It is easy to underestimate a lease's TTL before seeing it renewed. Other clients probably use the same TTL,
-        # so also consider `beside_s`, the most time left on any of their leases.
+        # Estimate the lease's TTL as the most time ever seen left on it (`longest`). That may be far too low until we
+        # have seen a renewal. Until then, also consider the time left on similar leases (`beside_s`).
         return longest if claim.id in self._renewed else max(longest, beside_s)
 
     def keep(self, ids: set[str]) -> None:

@@ -123,14 +123,13 @@ async def gather(
 ) -> Overview:
     """Fetch a status report on the locks, leader elections and groups whose names start with ``prefix``.
 
-    ``prefix`` may include the kind, as in ``election:night``. If it is the full ``kind:name`` of an election or a set
-    of partitions, the stored record of that is read even if it has no members.
+    ``prefix`` may include the kind, as in ``election:night``. An election or partitioned job that is named in full like
+    this is looked up even if nobody takes part.
 
-    ``most`` limits the number of locks, keeping those with the most waiters. ``patience_s`` overrides
-    the timeout of each request. Raises `Unavailable` if a request is not answered in time.
+    ``most`` limits the number of locks, keeping those with the most waiters. ``patience_s`` is the timeout of each
+    request; exceeding it raises `Unavailable`.
 
-    When polling, pass the same ``lengths`` object every time. It remembers earlier results, which helps
-    to spot late lease renewals.
+    ``lengths`` learns the TTLs of leases over time. When polling, pass the same object on every call.
     """
     return await look_at(session, await find(session, prefix, most, patience_s), prefix, lengths, patience_s)
 
@@ -142,11 +141,11 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Fetch a status report on the locks and leader elections in ``found``. ``prefix`` is the name filter that was used
-    to find them. ``patience_s`` is the timeout of each request.
+    """Fetch a status report on ``found``, the locks and leader elections that a search for
+    the name ``prefix`` returned.
 
-    When polling, pass the same ``lengths`` object every time. It remembers earlier results, which helps
-    to spot late lease renewals.
+    ``patience_s`` is the timeout of each request. ``lengths`` is an object that learns the TTLs of leases over
+    time; reuse it when polling.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)

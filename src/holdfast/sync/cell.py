@@ -84,7 +84,9 @@ class OpenCell(StaysInProcess):
 
     @property
     def version(self) -> int:
-        """The stored value's version number. It increases each time the value is written or opened for writing."""
+        """The version number of the data. It goes up with every write, and each time a lock holder calls
+        `Cell.open` to get write access.
+        """
         return self._opening.version
 
     @property

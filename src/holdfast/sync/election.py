@@ -82,18 +82,18 @@ class Election:
         return follow(session, elections.watch(session, self._rules), timeout_s)
 
     def hand_over(self, to: str | None = None, *, stay_out_s: float = 0.0, timeout_s: float | None = None) -> Leader:
-        """Ask the leader of this election to stop its work and resign. Wait for its successor to take
-        over, and return the successor.
+        """Ask the current leader to step down. Wait for a new leader, and return it.
 
-        The two never work at the same time. If no successor is waiting, the leader carries on until one appears.
+        The old leader stops its work before the new one starts. If no candidate is waiting, the old leader
+        carries on until one appears.
 
-        ``to`` picks the successor, by its host or as ``host:pid``. ``stay_out_s`` asks the old leader not to run for
+        ``to`` names the new leader, as ``host`` or ``host:pid``. ``stay_out_s`` asks the old leader to stay out of the
         election for that many seconds.
 
-        Raises `AcquireTimeout` if no successor, or not the one named by ``to``, leads after ``timeout_s`` seconds. A
-        leader that has begun to stop its work still resigns, and the process that has waited longest takes over.
+        Raises `AcquireTimeout` if the requested change has not happened within ``timeout_s`` seconds. A leader that is
+        already stopping still resigns. The candidate that has waited longest then takes over.
 
-        The leader must handle the request, with `Leadership.on_hand_over`. The command
+        The leader must listen for this request with `Leadership.on_hand_over`. The command
         `holdfast lead` does so automatically.
         """
         return drive(hand_over.hand_over(self._client.session, self._rules, to, stay_out_s, timeout_s))

@@ -51,19 +51,17 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # Python destroys this object when the application installs a different SIGTERM handler. Keep track of that new
-        # handler, so that holdfast can handle SIGTERM again once it is gone.
+        # Holdfast's SIGTERM handler is garbage-collected when the application replaces it. Arrange to reinstall it when
+        # the application removes its own handler.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Arrange for the locks held by ``session`` to be released if this process gets SIGTERM. Without a session, only
-    install the signal handler.
+    """Release the locks of ``session`` when this process gets SIGTERM. Do nothing if the lock engine
+    detects dead processes by itself.
 
-    Only a call from the main thread can install the handler. So call this as soon as a client is created, because its
-    session may later be opened in another thread.
-
-    Do nothing if the lock engine detects dead processes by itself.
+    Only the main thread can install the signal handler. To install it early, before another thread opens the session,
+    call this function without ``session``.
     """
     if engine.scope != "fleet":
         return
@@ -92,10 +90,10 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Register a callback for when the application stops using ``handler`` for SIGTERM. The callback installs
-    holdfast's handler, which releases locks.
+    """Reinstall holdfast's SIGTERM handler later, when the application removes its own ``handler``.
 
-    For example, uvicorn removes its handler at shutdown, and then kills itself with SIGTERM.
+    For example, uvicorn removes its handler at shutdown, and then sends itself SIGTERM. Holdfast must catch that
+    signal to release its locks.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):

@@ -140,11 +140,11 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Return a context manager that lets a test's simulated clock advance while the caller is
-        blocked in ``thread.join()``.
+        """Let simulated time advance while a test waits for a worker thread. Wrap
+        ``thread.join()`` in this context manager.
 
-        It yields an object for the thread to report its progress on. The thread must call ``begin_wait()`` on it when
-        starting, and ``post()`` when done.
+        The worker must tell the clock when it runs, through the yielded object: ``begin_wait()`` at its start,
+        and ``post()`` at its end.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))

@@ -158,8 +158,8 @@ class HeartbeatHistory:
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # The monitored process has not renewed its lease, so `end` and `renewed_until` estimate the same expiry
-            # time. Network delay inflates such estimates, so keep the smaller one.
+            # The lease was not renewed, so its expiry time is unchanged. Network delay can make our new estimate of
+            # that time (`end`) too late, so keep the smaller of the old and new estimates.
             self.renewed_until = min(self.renewed_until, end)
 
     @property

@@ -29,10 +29,9 @@ log = get_logger("holdfast.group")
 
 
 def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
-    """Return the identifier for the group of processes called ``name``. Raises `Unsupported` if the
-    server does not support groups.
+    """Return the shared lock that represents the process group ``name``. Processes join the group by holding that lock.
 
-    A group is implemented as a shared lock, which all its members hold at once.
+    Raises `Unsupported` if the server does not support groups.
     """
     if not engine.groups:
         raise Unsupported(
@@ -99,8 +98,8 @@ class HealthCheck:
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # To detect failed processes, we treat their lease renewals as heartbeats. Servers such as ZooKeeper have no
-        # renewals to observe, because leases there last as long as the session. Only those servers set `ttl_s`.
+        # We detect failed processes by watching their lease renewals. That is impossible on servers like ZooKeeper,
+        # where one session timeout (`ttl_s`) covers all of a client's leases.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)
@@ -178,7 +177,7 @@ class BackgroundHealthCheck(HealthCheck):
                 except HoldfastError as error:
                     if not self._session.renewer.closing:
                         log.warning(
-                            "cannot check the health of the members of %s, will try again: %s",
+                            "cannot check the health of the processes in the group %s, will try again: %s",
                             self._turnstile.address,
                             error,
                         )
@@ -240,8 +239,8 @@ class HealthBase(StaysInProcess):
     def _view(self) -> GroupView:
         if self._session.abandoned:
             raise Misuse(
-                "the object that health() returned has stopped updating: call health() again in this process "
-                f"to get a new one (reason: {self._session.abandoned})"
+                f"this view of the group's health is no longer updated ({self._session.abandoned}); call "
+                "health() again to get a new one"
             )
         return self._check.view
 

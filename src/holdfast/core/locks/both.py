@@ -36,14 +36,13 @@ async def release_unused(lease: LeaseBase) -> None:
 
     This is the cleanup after a failed attempt to acquire two locks together.
     """
-    # Release the lock without waiting for retries, hence the timeout of 0.0. If the first attempt fails, a
-    # background task takes over.
+    # The timeout of 0.0 means that we try only once to release the lease. If the release fails, it is
+    # retried in the background.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # This lock caches its lease (`sticky=True`), so releasing it is normally a local
-        # operation and needs no timeout.
+        # This lock has `sticky=True`, so `release()` normally returns at once, without contacting the server.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -136,8 +135,8 @@ async def acquire(
                 lease = held.top(spec.key)
             await _undo(session, old, lease)
             raise
-        # We need two locks but do not have both, so release what we hold. A retry must take the locks in the usual
-        # order, or it could deadlock with another client.
+        # We failed to get both the other library's lock (`old`) and the holdfast lock (`lease`), so release them. Every
+        # try must start with `old`, or two clients could deadlock.
         await _undo(session, old, lease)
         if lease is None:
             return None
@@ -154,17 +153,17 @@ def last(session: Session, spec: LockSpec) -> PairedLease | None:
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Stop tracking a pair of locks that the current thread or task acquired together. Return the pair,
-    which the caller must release.
+    """Remove a `Both` lock from the list of locks that the current thread or task holds. A `Both` combines a holdfast
+    lock with another library's lock.
 
-    Raises `Misuse` if the pair is not held.
+    Return the two leases as a pair, for the caller to release. Raises `Misuse` if the lock is not held.
     """
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
     except KeyError:
         raise Misuse(
-            "cannot release this Both() object: this thread or task does not hold both of its locks, "
-            f"{spec.turnstile.address} and the lock that it is paired with"
+            f"cannot release the lock pair Both(old, {spec.turnstile.address}): this thread or task does not "
+            "hold both locks"
         ) from None
     return pair
 
@@ -251,13 +250,13 @@ def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -
     """
     if old.marked:
         log.warning(
-            "the release of the old lock (the first argument of holdfast's Both()) failed and will be retried: %s",
+            "the lock pair Both(old, new) could not release the lock 'old', and will try again: %s",
             error,
         )
         session.runtime.spawn(_repeat_undo(session, old), "holdfast-old-lock")
     else:
         log.warning(
-            "the release of the old lock (the first argument of holdfast's Both()) failed and is not retried: %s",
+            "the lock pair Both(old, new) could not release the lock 'old', which may still be held: %s",
             error,
         )
 
@@ -278,10 +277,7 @@ def check_pair(old: Any, new: Any) -> None:
     Raise `Misuse` if ``new`` is reentrant, or if both are the same lock.
     """
     if new._spec.reentrant:
-        raise Misuse(
-            "Both() cannot be reentrant, because its first lock cannot be acquired twice: leave out "
-            "reentrant=True when you create its second lock"
-        )
+        raise Misuse("the lock pair Both(old, new) cannot be reentrant: create the lock 'new' without reentrant=True")
     if type(old) is type(new) and old._client is new._client and old._spec.key == new._spec.key:
         raise Misuse(
             f"Both() needs two different locks, but old and new are the same lock, {new!r}: acquiring it twice "

@@ -194,17 +194,18 @@ class KeptLease:
     # it on the server in between.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
-        """Release a lock locally, and try to keep its lease so that the next ``acquire()`` needs no round trip.
+        """Handle the application's ``release()`` of a sticky lock. Such a lock normally stays held on the server, to
+        make the next ``acquire()`` faster.
 
-        If the lease cannot be kept, return it for the caller to release on the server. Otherwise return None.
+        Return None if it stays held. Otherwise, return its lease for the caller to release on the server.
         """
         with self._session.mutex:
             claim_state = use.claim_state
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # This thread or task no longer holds the lock. Have the caller go through a normal release anyway,
-                # because that step raises `LeaseLost` if the lock was lost.
+                # This thread or task no longer holds the lock. Return the lease anyway: the caller will try to release
+                # it, and that raises `LeaseLost` if the lock was lost.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -213,8 +214,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # Several threads or tasks use this lease in turn. Detach the current one's event tracer (`life`) before
-            # passing the lease to the next.
+            # Stop tracing events for this acquisition now, because the next line may give the lease
+            # to another thread or task.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -225,16 +226,16 @@ class KeptLease:
         return None
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
-        """Clean up after a lock's ``acquire()`` call has failed or been cancelled. ``use``
-        holds the state of that call.
+        """Clean up after ``use``, a failed or cancelled attempt to acquire a lock.
 
-        Return a leftover lock request for the caller to withdraw from the server, or None if nothing needs withdrawing.
+        The attempt may still hold the lock on the server, or be queued for it. If the caller must undo that, return the
+        attempt's lock request. Otherwise return None.
         """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # We are cleaning up after an interrupted `acquire()` call. That call may have taken the lease out of
-                # the cache (`self.claim_state`), so also look in the call's own state (`use`).
+                # The interrupted `acquire()` may have moved the lease from `self.claim_state` to `use.claim_state`.
+                # Look in both places, so that the lease is not leaked.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -275,9 +276,10 @@ class KeptLease:
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Schedule a cached lease to be released in the background, so that other clients can get the lock.
+        """Schedule a sticky lock to be released on the server, so that other clients can get it. For speed, such a lock
+        stays held there after the application releases it.
 
-        The release is skipped if this client is using the lock again by then.
+        The scheduled release is skipped if the application is using the lock again by then.
         """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

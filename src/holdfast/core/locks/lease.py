@@ -22,8 +22,8 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
-    # Ctrl-C can interrupt `acquire()` just after the server has granted the lock. To avoid leaking the lock, callers
-    # must first wrap this object in a `Lease`, whose finalizer releases it.
+    # Callers must wrap the result in a `Lease` before they ask the server for the lock. If Ctrl-C interrupts the
+    # request, the `Lease`'s finalizer releases any lock that was granted.
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
@@ -96,8 +96,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # Acquiring the same lock twice normally deadlocks. Allow it if the first lease will expire by itself, for example
-    # because renewal is turned off.
+    # The caller is about to wait for a lock that it already holds. That is not a deadlock if its current lease will
+    # expire and free the lock, for example with renewal turned off.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -150,10 +150,10 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
 
 
 def hand_out(lease: L) -> L:
-    """Disable the finalizer that releases a lock when its ``lease`` is garbage-collected, and return ``lease``.
+    """Prepare a lock's ``lease`` to be returned to the application, and return it.
 
-    Call this once ``acquire()`` has succeeded. The application can then discard the lease
-    object and still hold the lock.
+    During ``acquire()``, a finalizer on the lease releases the lock in case the call is interrupted. This function
+    disables the finalizer, so garbage collection no longer releases the lock.
     """
     # `handle` is a weak reference to `lease`, with a callback that releases the lock when `lease` is garbage-collected.
     # Discarding the reference cancels that callback.

@@ -64,10 +64,12 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire a lock. To save a round trip, reuse the lease from this client's previous acquisition if possible.
+        """Acquire a sticky lock, and store its lease in ``use.claim_state``.
 
-        Threads or tasks of the same client take turns. The lease is stored in the output argument ``use``. Raises
-        `AcquireTimeout`, `Unavailable` or `Misuse`.
+        A sticky lock stays held on the server after the application releases it, so acquiring it again
+        often needs no round trip.
+
+        Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
         """
         check_timeout(timeout_s)
         deadline = NEVER_S if timeout_s is None else self.now() + timeout_s
@@ -225,9 +227,8 @@ class StickyBase(LeaseBase):
         A lock with ``sticky=True`` reuses one lease for many acquisitions, so they would all have the same token.
         """
         raise Misuse(
-            "a lock with sticky=True reuses the same token for many acquisitions, so the token cannot "
-            "protect data outside holdfast: use sticky=False if you need a fencing token, or store the data "
-            "with Client.cell()"
+            "a lock with sticky=True has no usable fencing token, because many acquisitions share the same "
+            "token: use sticky=False, or keep your data in Client.cell(), which needs no token from you"
         )
 
     @property

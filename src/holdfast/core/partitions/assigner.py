@@ -104,8 +104,8 @@ class Assigner(PartitionObserver):
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # Our cached list of workers is outdated, so we cannot tell when their work will need
-            # reassigning. Schedule nothing for now.
+            # When a worker process leaves, its work is reassigned after a grace period. Our list of workers is
+            # outdated, so we cannot yet tell when that will be. Set no timer for now.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
@@ -143,11 +143,10 @@ class Assigner(PartitionObserver):
         await self._assign(claim_state, change, why)
 
     async def store_loads(self, loads: Mapping[int, float | None]) -> None:
-        """Save the load of each partition (shard of a workload) on the server. ``loads`` maps
-        partition numbers to loads.
+        """Save on the server how busy each partition of a workload is. ``loads`` maps partition numbers to
+        measurements, such as records per second.
 
-        This does not trigger a rebalancing: every partition keeps its owner. The version (epoch) and the history of the
-        stored assignment stay the same too.
+        No partition moves to another worker, and the update does not count as a new assignment.
         """
         session = self._session
         claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
@@ -194,10 +193,10 @@ class Assigner(PartitionObserver):
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
         """Save ``assignment``, the table of which worker process does which work, on the server.
 
-        Return whether a separate entry was also saved for each worker.
+        With many workers, each worker's row is also saved under its own key. Return True in that case.
         """
-        # If there are many workers, also save each worker's list of partitions under its own key. A worker then does
-        # not have to download everyone else's.
+        # With many workers, it is wasteful for each one to download the whole table of work assignments. So also save
+        # each worker's row under its own key.
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
         await cells.put(self._session, opening, assignment.dump(), changes)
@@ -263,15 +262,18 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Redistribute a workload among the worker processes that are running now, and return who gets which part.
+    """Redistribute a workload among the running worker processes, and return the new assignment.
 
-    ``turnstile`` identifies the group of workers. The update holds a lock with a TTL of at most ``ttl_s`` seconds.
+    ``turnstile`` identifies the workload. A lock is held during the redistribution, with a TTL of
+    at most ``ttl_s`` seconds.
     """
 
     def reset(known: Assignment) -> Assignment:
-        # Normally, a stopped worker has `grace_s` seconds to come back before its work goes to others. Skip that wait.
+        # A stopped worker process normally keeps its share of the work for `grace_s` seconds, in case it restarts. The
+        # user asked to rebalance now, so do not wait.
         here = tuple(worker._replace(grace_s=0.0) for worker in known.workers)
-        # Let every worker be given any part of the work again, even parts that it has declined before.
+        # A worker process can decline parts of a workload that it cannot handle. A rebalance starts
+        # afresh, so forget those refusals.
         return replace(known, workers=here, preferences=tuple(one._replace(declined=()) for one in known.preferences))
 
     return await _changed(session, turnstile, ttl_s, reset, "rebalance() was called")
@@ -285,11 +287,11 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change one worker's settings, such as how much work it wants, and redistribute the work among all workers.
-    Return who gets which part.
+    """Change one worker process's settings, such as how large a share of a workload it wants. Then redistribute the
+    workload, and return the new assignment.
 
-    The function ``change`` maps the old settings to the new ones. If the server has no old
-    settings, ``last`` is used instead.
+    ``turnstile`` identifies the workload. ``change`` maps the old settings to the new ones. ``last`` serves as the old
+    settings if the server has none.
     """
 
     def preferring(known: Assignment) -> Assignment:

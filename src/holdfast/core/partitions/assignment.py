@@ -127,9 +127,9 @@ class Assignment:
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy of this table of workers with new settings for one worker, such as how much work it wants.
+        """Return a copy in which one worker has a new ``preference``, for example a wish for less work.
 
-        The settings take effect when work is next redistributed.
+        No work moves until the next rebalancing.
         """
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))

@@ -44,18 +44,17 @@ def balance(
     refusals: Refusals,
     loads: Sequence[float | None],
 ) -> list[int]:
-    """Assign partitions to ``workers`` so that each worker's load is roughly proportional to its weight. Try to move
-    only a few partitions.
+    """Spread the partitions of a workload over ``workers``, so that each worker's load roughly matches its
+    weight. Try to move only a few.
 
-    Return a list with the new owner of each partition. An owner is an index into ``workers``.
+    Return each partition's new owner, as an index into ``workers``.
 
-    - ``current`` lists the present owner of each partition.
-    - ``former_zones`` lists the availability zone of each partition's last owner. That zone is preferred.
-    - ``refusals`` maps a partition to the workers that must not get it.
-    - ``loads`` lists each partition's load, or None where it is unknown. At least one load must be above 0.
-
-    A worker that is away, for example to restart, has an empty ``id``. It keeps its partitions, but gets no new ones.
+    - ``current``: each partition's present owner.
+    - ``former_zones``: each partition's last availability zone, which is preferred.
+    - ``refusals``: for each partition, the workers that must not get it.
+    - ``loads``: how much work each partition causes, or None if unknown. At least one must be above 0.
     """
+    # A worker that is away, for example to restart, has an empty `id`. It keeps its partitions, but gets no new ones.
     sizes = counted(loads)
     places = [NOBODY if place in refusals.get(at, ()) else place for at, place in enumerate(current)]
     fleet = _Fleet(places, sizes, workers, refusals)
@@ -155,8 +154,8 @@ class _Fleet:
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin
         if owned and owned[-1][0] / weight * min(margin, NEARLY_ALONE) >= level:
-            # This worker owes nearly all its load to its largest chunk of work. Moving smaller chunks to other workers
-            # would hardly relieve it, so ignore them.
+            # One partition causes nearly all of this worker's load. Moving the others would hardly help,
+            # so consider only that one.
             owned = owned[-1:]
         for taker_level, taker in self._ranking:
             if not owned or owned[0][0] >= (limit - taker_level) * self._most_weight:

@@ -115,8 +115,8 @@ class PartitionCallbacks(Generic[L]):
 
         The application has finished when its callback returns, or when it asks its event stream for the next event.
         """
-        # The thread or task that reads our event queue has called `leave()`, which blocks until all events are handled.
-        # Drain the queue on its behalf, to avoid a deadlock.
+        # The application is shutting down from inside its own `for` loop over `events()`, so it cannot read any more
+        # events. Mark them all as handled, or the shutdown would wait for ever.
         if self._reader_left and self._stream is not None:
             while self._stream:
                 self._finished.append(self._stream.popleft()[0])
@@ -133,8 +133,8 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # The application's callbacks run in a limited number of slots. Each keeps its slot for at most `SLOW_S`
-        # seconds. If a callback is queued, return the time by which a slot will be free.
+        # Callbacks wait when too many are running. A callback stops counting as running after `SLOW_S`
+        # seconds, so check again then.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -143,8 +143,8 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # Shutdown normally waits until the application has read all queued events. That would deadlock if the reading
-        # thread or task is the one calling us, so remember whether it is.
+        # Note whether the application is shutting down from inside its own `for` loop over `events()`. If so, waiting
+        # for that loop would deadlock.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:

@@ -24,15 +24,14 @@ Extra passes are needed only if a worker refuses some partitions. They stop earl
 def share_out(
     current: Sequence[int], former_zones: Sequence[str], workers: Sequence[Worker], refusals: Refusals | None = None
 ) -> list[int]:
-    """Divide partitions among ``workers`` in proportion to their weights, and return the new owner of each partition.
+    """Divide the partitions of a workload among ``workers`` by weight, moving as few as possible.
 
-    An owner is an index into ``workers``, or `NOBODY`. As few partitions as possible change their owner.
+    Return each partition's new owner, as an index into ``workers``, or `NOBODY`.
 
-    - ``current`` gives the present owner of each partition.
-    - ``former_zones`` gives each partition's last availability zone. A partition that moves stays there if possible.
-    - ``refusals`` maps a partition to the workers that must not get it.
-
-    A partition that every live worker refuses gets no new owner. It can stay with an owner that is temporarily away.
+    - ``current``: each partition's present owner.
+    - ``former_zones``: each partition's last availability zone, which is preferred.
+    - ``refusals``: for each partition, the workers that must not get it. If all live workers
+      refuse, it gets no new owner.
     """
     places = _divide(current, former_zones, workers, refusals or {})
     # If some workers refuse parts of the workload, `_divide` may not reach a stable result in one pass. Repeat it until
@@ -93,8 +92,8 @@ def _place_refused(
     - ``present`` lists the live processes.
     - ``refusals`` maps a partition to the processes that will not take it.
     """
-    # If all willing processes are full, one of them takes the partition anyway. If possible, it passes one of its
-    # other partitions on to a process that has room.
+    # Pick a worker that has not refused this piece of work. If that overloads it, try to move one of
+    # its other pieces elsewhere.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir

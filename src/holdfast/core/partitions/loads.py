@@ -37,10 +37,10 @@ until all of them have saved.
 
 
 class LoadReporter:
-    """Regularly reports this worker's load to the server, and triggers a rebalancing if some
-    workers stay busier than others.
+    """Tells the server regularly how busy this worker process is. If some workers stay busier than others, it
+    has their work redistributed.
 
-    It has no timer of its own. Call `check` at the time ``due_at``, and after each ``wake`` callback.
+    The caller must run `check` at the time ``self.due_at``, and whenever this object calls ``wake``.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, assigner: Assigner, wake: Callable[[], None]) -> None:
@@ -52,8 +52,8 @@ class LoadReporter:
         # The application's latest report of how busy each partition of the workload is. The key is our lease on the
         # partition, and the value is (partition number, load).
         self._reports: dict[ClaimState, tuple[int, float | None]] = {}
-        # When a worker takes a lease on new work, its first load report must always go to the server. This set holds
-        # the leases whose first report has been sent.
+        # The leases on partitions whose load we have already sent to the server. A newly acquired partition is not here
+        # yet, so its load is always sent.
         self._stored: set[ClaimState] = set()
         self._uneven_checks = 0
 
@@ -71,14 +71,14 @@ class LoadReporter:
                 "clear the load that was reported earlier"
             )
         engine = self._session.engine.capabilities
-        # A job is split into partitions, and the server stores the load of every partition in a single record. Check
-        # that they all fit, leaving a quarter of the record for other data.
+        # The server keeps one number per partition, saying how busy it is. All these numbers must fit into 3/4 of one
+        # record; the rest is for other data.
         most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION
         if self._turnstile.capacity > most:
             raise Unsupported(
-                f"cannot report a partition's load for balancing: the {engine.engine} engine can store the "
-                f"loads of at most {most} partitions, and {self._turnstile.name!r} has "
-                f"{self._turnstile.capacity}; use fewer partitions or another engine"
+                f"report_load() works with at most {most} partitions on the {engine.engine} engine, but "
+                f"{self._turnstile.name!r} has {self._turnstile.capacity}; use fewer partitions or another "
+                "engine"
             )
         is_first = claim_state not in self._reports
         self._reports[claim_state] = partition, load
@@ -104,8 +104,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # Upload this worker's load statistics only when needed. Work that we have just taken over always needs an
-        # upload, because we may not know what its previous owner reported.
+        # Always send the load of a newly acquired partition. It may look unchanged only because our copy of the
+        # server's data is outdated.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)
@@ -124,7 +124,7 @@ class LoadReporter:
         from or to None always counts.
         """
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
-        # A stored load can go missing, because an older release of holdfast may drop it. It must then be saved again.
+        # A number that is missing on the server must be sent again. Older holdfast releases can drop these numbers.
         if any((new is None) != (old is None) for new, old in pairs):
             return True
         difference = sum(abs((new or 0) - (old or 0)) for new, old in pairs)

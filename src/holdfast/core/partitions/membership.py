@@ -87,15 +87,14 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Validate the settings for splitting the job ``name`` into ``count`` parts among worker processes. Return the
-    identifier for that group of workers.
+    """Return the key under which the workers of the job ``name`` register on the server. The job has ``count`` parts.
 
-    Raises `Misuse` for invalid arguments, and `Unsupported` if the server cannot coordinate such a group.
+    Raises `Misuse` for invalid arguments, and `Unsupported` if the server cannot share out jobs.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
-            f"the {engine.engine} engine does not support partitions(), which needs an engine that supports "
-            "both group() and cell(); use another engine"
+            f"the {engine.engine} engine does not support partitions(); to divide work among processes, use "
+            "another engine"
         )
     if not isinstance(count, int) or not 1 <= count <= MAX_PARTITIONS:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"count must be a whole number from 1 to {MAX_PARTITIONS}, not {shown(count)}")
@@ -130,8 +129,8 @@ def member_info(name: str | None, weight: int, zone: str, grace_s: float, payloa
         raise Misuse(f"grace_s must be from 0 to 86400 seconds (a day), not {shown(grace_s)}")
     if grace_s and name is None:
         raise Misuse(
-            "grace_s needs name=: to get its partitions back within grace_s seconds of stopping, a process "
-            "must restart under the same name"
+            "grace_s needs name= too: grace_s reserves a worker's share of the work while it restarts, and "
+            "the worker is recognised by its name"
         )
     return MemberInfo(name or "", weight, zone, grace_s, payload)
 
@@ -250,8 +249,8 @@ class Membership:
         """Announce that this process is leaving the group that shares a workload, so that its partitions are
         reassigned to other processes.
         """
-        # Keep this worker registered, marked as leaving, until it has stopped working. As long as it is registered, the
-        # server rejects new workers that would split the same job into a different number of parts.
+        # Stay registered, marked as leaving, until our work has stopped. Otherwise a new worker could join with a
+        # different partition count, and its work would overlap ours.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")

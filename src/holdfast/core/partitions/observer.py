@@ -75,9 +75,9 @@ class PartitionObserver:
         # How much work this process wants, and which pieces of work it refuses. The server stores this too, but forgets
         # it if the process's lease expires.
         self.preference = Preference("")
-        self.preference_is_missing = False  # True if `self.preference` must be sent to the server again
-        # The version number of the cached `self.preference`. We ignore server replies with a lower
-        # version, because they are stale.
+        self.preference_is_missing = False  # True if the server has lost its copy of `self.preference`
+        # The version of our cached settings for this worker, `self.preference`. A server reply with a lower
+        # version is stale, and is ignored.
         self._preference_epoch = 0
         self._session = session
         self._group = group
@@ -106,7 +106,7 @@ class PartitionObserver:
         # is infinity (`NEVER_S`) while there is no such need.
         self._outdated_since = NEVER_S
         self._noticed = 0.0
-        # True while no running worker process has been given a share of the job.
+        # True if none of the workers in our cached work assignment is still running.
         self._has_no_live_owner = True
         self._away_since: dict[str, float] = {}
         self._ends: dict[str, float] = {}
@@ -254,8 +254,8 @@ class PartitionObserver:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # `rank` is our index in the server's list of workers. It is past the end, so we are not listed yet.
-            # Simulate a "worker joined" notification, so that the work is redistributed and we get some.
+            # This worker is not in the server's list yet, so it has no work. Act as if a worker had just joined, which
+            # gets the work redistributed.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S

@@ -45,10 +45,10 @@ class PreferenceWriter:
 
     @property
     def due_at(self) -> float:
-        """The next time at which this worker must update its settings on the server, for example because a
-        temporary setting expires.
+        """The time at which this process must next tell the server which work it accepts.
 
-        The value is 0, meaning now, if the server has lost the settings.
+        For example, if it declined some work for a minute, that is when the minute ends. The value is 0 if the server
+        has lost this information.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
@@ -72,15 +72,14 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # Store the expiry time again, in case a background task removed it during the request above. Without an
-            # expiry time, a temporary refusal of work would last for ever.
+            # The work is declined only until `accept_at`. A background task may have deleted that deadline during the
+            # write. Put it back, or we would decline the work for ever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Keep a worker from getting the same work back right after giving it up.
+        """Decline a ``partition`` of the workload for `RELEASED_S` seconds, unless it is already declined.
 
-        Ban the worker from that part of the job, ``partition``, for `RELEASED_S` seconds. Do
-        nothing if it is already banned.
+        Call this when the application releases the partition. Otherwise this process would get it straight back.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
@@ -101,8 +100,8 @@ class PreferenceWriter:
             await self._write(
                 lambda preference: preference, "sent its partition preferences again, because the server had lost them"
             )
-            # Do not verify the write above. If a user gives two workers the same name, the server keeps the data of
-            # only one. The other would then retry for ever.
+            # Assume that the server kept the settings we just sent. If two workers share a name, it keeps the settings
+            # of only one. Resending until they appear could then loop for ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
@@ -117,8 +116,8 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # Delete only entries that are still expired. The application may have set a new, later deadline
-                    # while we were waiting for the server.
+                    # The `if` checks the deadline a second time, because the application may have extended it
+                    # during the write to the server.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:

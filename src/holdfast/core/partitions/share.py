@@ -297,8 +297,8 @@ class ShareBase(Generic[L]):
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # The client delivers notifications only for the lock requests in `claim_states`. If ours is missing
-                # there, we would wait for ever, so withdraw it.
+                # We could not ask the server whether we got the lock. If the session no longer tracks our lock request,
+                # no notification will tell us either. So cancel the request.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -357,8 +357,7 @@ class ShareBase(Generic[L]):
             if now >= held.release_by and held not in going:
                 log.error(
                     "partition %d of %s is handed over to its next owner by force, because the application "
-                    "did not give it up within %g s; this process can no longer save the partition's "
-                    "checkpoints",
+                    "did not give it up within %g s; this process can no longer save its progress on it",
                     held.partition,
                     self._turnstile.name,
                     self._revoke_timeout_s,
@@ -426,6 +425,6 @@ class ShareBase(Generic[L]):
         """Wait until this process is given a partition of the shared workload, or must give one up. Return that event,
         or None if the deadline ``until`` passes first.
         """
-        # As in a message queue, reading the next event also acknowledges the previous one. If that event took a
-        # partition away from this process, the partition now passes to its next owner.
+        # Asking for the next event means that the application has handled the previous one. If that event said "stop
+        # working on this partition", another process can now take over.
         return await self._callbacks.read(until)

@@ -46,19 +46,18 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start measuring how long it takes to move partitions of a workload between worker processes.
+        """Start timing how long worker processes need to take over reassigned work.
 
-        ``moved`` lists the partitions, and ``assignment`` names their new owners. The other arguments are needed
-        only to save the measurement.
+        ``moved`` lists the reassigned pieces of work, and ``assignment`` names their new owners.
         """
-        # `opening` is the handle for updating the assignment on the server. `has_shares` is True if the server also
-        # stores a separate list of partitions for each process.
+        # `check` needs `opening` and `has_shares` to save the finish time. `opening` gives it write access on the
+        # server. `has_shares` says that each worker also has its own stored list of work.
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Cancel this stopwatch, which measures how long worker processes take to hand work over to each other."""
+        """Discard the current measurement of how long it takes to move work between processes."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:

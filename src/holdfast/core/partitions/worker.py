@@ -51,7 +51,7 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """True if a worker process has stated no preference about how much work, or which work, it is given."""
+        """True if this worker has neither set its own ``weight`` nor declined any work."""
         return self.weight is None and not self.declined
 
     def declining(self, partition: int) -> Preference:

@@ -38,7 +38,7 @@ class ClaimRegistry(ABC):
         self.warnings = ClaimWarnings(runtime.now)
         self._by_session = engine.capabilities.ttl_s is not None
         self._releases = BackgroundReleases(engine, runtime, patience_s, self._call_ended)
-        # The leases that have ended in this client, but whose release the server has not confirmed yet, by id.
+        # Maps ids to the leases that we no longer use, but that the server may still consider held.
         self.unreleased = self._releases.claims
         self.confirm_release = self._releases.confirm
         # These lock requests have changed and must be rescheduled. The dict serves as an ordered set.

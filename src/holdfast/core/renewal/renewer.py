@@ -249,7 +249,8 @@ class Renewer(ClaimRegistry):
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
         """Schedule a background release of a lock that the application forgot to release.
 
-        ``leave`` is an optional cleanup function to run first. It returns None if no release is needed.
+        If ``leave`` is given, it is called first. The lock is then released only if ``leave()`` returns
+        something other than None.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))

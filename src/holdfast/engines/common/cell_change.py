@@ -35,10 +35,10 @@ class CellPut(NamedTuple):
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Give a lock holder the exclusive right to write a stored value, unless a later holder already has that right.
+    """Make a lock's holder the only writer of a value that the lock protects. Refuse if the fencing
+    token in ``fence`` is outdated.
 
-    ``fence`` contains the holder's fencing token. ``head`` is the value's state, or None for a new value. Return a
-    reply for the holder, and the updated state.
+    ``head`` is the value's current state, or None if it is new. Return ``(reply, new state)``.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)

@@ -18,7 +18,9 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The clock readings needed to update a distributed lock, for example to decide which leases have expired."""
+    """Three versions of the current time, used when updating a lock's queue: for expiring leases, for starting leases,
+    and for making fencing tokens.
+    """
 
     # The time used to decide which leases have expired. If the server's time can only be estimated, this is a lower
     # bound, so that no lease expires early.

@@ -61,21 +61,19 @@ class DocumentClient:
         marks: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Apply the function ``operate`` to a lock's queue of holders and waiters, and save the queue in the database.
+        """Call ``operate`` on the queue of the lock ``turnstile``, save the queue, and return the call's result.
+        ``until`` is the deadline.
 
-        Return the function's result. ``turnstile`` identifies the lock, and ``until`` is the deadline.
-
-        - ``told`` is a function that extracts the statuses of this client's lock requests, by id, from that result.
-          The queue is then watched for changes to those requests.
-        - ``marks=True`` saves when this machine first saw each lease, even if the queue is otherwise unchanged. If the
-          database has no clock, later callers need that time to tell when the lease expires.
-        - Set ``is_urgent`` if other clients are waiting for this change.
+        - ``told`` picks this client's lock requests out of that result. They are then watched for changes.
+        - ``marks=True`` saves when each lease was first seen, even if nothing else changed. Without a database clock,
+          expiry is counted from then.
+        - ``is_urgent=True`` means that other clients are waiting for this change.
         """
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        # Fencing tokens are timestamps, so a queue's first token needs a fresh reading of the database's clock. `timed`
-        # is the queue as it was just before that reading. If the queue is still the same, the reading is fresh enough.
+        # `timed` is the lock's state just before we last read the database's clock. While that state is unchanged,
+        # nobody has been given a fencing token since the reading.
         timed: QueueState | None = None
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
@@ -85,9 +83,8 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # Do not issue a fencing token yet. Tokens are timestamps, and with an old clock reading ours could
-                # be lower than an earlier holder's. Save just the empty queue, and return None as the reply to
-                # retry with a fresh reading.
+                # Fencing tokens are timestamps, and an old clock reading could make ours too low. So issue none yet,
+                # and save only an empty queue. The None makes the loop below read the clock and try again.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))

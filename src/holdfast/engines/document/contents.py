@@ -102,9 +102,9 @@ class Format(NamedTuple, Generic[S]):
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Serialize ``state``, such as a lock's list of holders and waiters, to JSON for storing in a database.
+    """Serialize ``state``, such as a lock's queue, to a JSON document called ``name``.
 
-    The JSON also includes ``name``, ``writes`` and ``recent`` as metadata.
+    The document also records how often it has been written (``writes``), and the ids of its latest writes (``recent``).
     """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))

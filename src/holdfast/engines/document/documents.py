@@ -49,8 +49,7 @@ class Outcome(NamedTuple, Generic[S, T]):
     It holds the document's new content, the reply for the caller, and the notifications to send to clients.
     """
 
-    # In a read-modify-write of a database record, `state` is the content to write back. The write is skipped if `state`
-    # is the very object that was read.
+    # `state` is the document's new content. To skip the database write, pass the old content object itself.
 
     state: S
     reply: T
@@ -166,8 +165,8 @@ class Documents:
         if len(text) > self._environment.most_bytes:
             raise Misuse(
                 f"the stored data for {key} would have {len(text):,} bytes, but this store allows at most "
-                f"{self._environment.most_bytes:,}. For a lock, let fewer clients wait for it at once. For a "
-                "value, write less data"
+                f"{self._environment.most_bytes:,}; write a smaller value, or for a lock, let fewer clients "
+                "wait, since each waiter is stored too"
             )
         if every_s := self._environment.write_every_s:
             early_s = self._written_at.get(key, -every_s) + every_s - self._clock()

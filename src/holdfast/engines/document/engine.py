@@ -73,9 +73,8 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # Take the database's size limit for one record, and subtract 4096 bytes of overhead. Half of the rest is
-            # for the user's value, and half for the key-value entries that are stored with it. Base64 encoding leaves
-            # 3/4 of the value's half usable, which gives 3/8.
+            # A record needs 4096 bytes of overhead, and half of the rest is reserved for other data. The value gets the
+            # other half, less a quarter for base64 encoding.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -98,9 +97,9 @@ class DocumentEngine:
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
-                # If the database has no clock, a client must watch a lease for its whole TTL to know that it expired.
-                # A caller that does not wait for the lock is gone before then. So it saves when it first saw the
-                # holder's lease, and later callers on this machine count from that time.
+                # Some databases cannot tell the time, so clients must time a lease themselves to see it expire. A
+                # `nowait` caller does not stay that long. `marks` saves when it first saw the lease, so that later
+                # callers on this machine can go on timing it.
                 marks=nowait,
             )
             return status

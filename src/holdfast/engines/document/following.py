@@ -59,8 +59,8 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # We no longer watch this lock, but keep handling any change events that still arrive for it. We may watch it
-        # again soon, and the database might not repeat those events.
+        # Remember the lock, so that `_report` still handles late events for it. If we soon watch the lock again, the
+        # database may not resend them.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)

@@ -157,9 +157,8 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # We tried to block until the client ahead of us leaves the lock's queue, but the call returned early
-                # and that client is still there. So it holds no advisory lock: a client takes one only if it has to
-                # wait itself. Sleep before retrying, to avoid a busy loop.
+                # The wait returned early, but the client ahead of us is still there. That happens if it never had to
+                # wait, and so took no database lock for us to block on. Sleep, to avoid a busy loop.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

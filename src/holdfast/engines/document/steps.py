@@ -28,10 +28,10 @@ class Pause(NamedTuple):
 
 
 class WriteTurn(NamedTuple):
-    """A request by a thread or task for its turn to update a lock's database record. ``address`` is the lock's name.
+    """An instruction to wait until no other thread or task of this client is writing to the lock named ``address``.
 
-    A client's threads and tasks write one at a time, to avoid compare-and-swap retries. A turn lasts until the
-    operation that requested it ends. Taking turns is not needed for correctness.
+    The others then wait until this lock operation ends. Taking turns only saves compare-and-swap retries, and is
+    not needed for correctness.
     """
 
     address: str

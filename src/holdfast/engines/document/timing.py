@@ -65,18 +65,18 @@ class Timing(Protocol):
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return when a lock's lease expires. ``fields`` contains the lease's data, as just read from the database.
+        """Return when a lock's lease expires, given its data ``fields`` from the database.
 
-        ``known`` is the same lease from the previous read, or None. Comparing the two shows
-        whether it has been renewed.
+        ``known`` is the lease as last read, or None. If the lease has not been renewed since then, its
+        expiry time stays the same.
         """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return when a tombstone may be deleted. A tombstone is a database entry that records the release of a lock.
+        """Return when the database's record of a released lock may be deleted.
 
-        ``stored`` is the expiry time saved in the database. ``known`` is this client's cached copy
-        of the tombstone, or None.
+        An implementation may use ``stored``, the expiry time saved in the record. Or it may run its own countdown,
+        continuing from ``known``, the record as last read, if any.
         """
         ...
 
@@ -139,9 +139,8 @@ class ObservedTime:
     def __init__(self, clock: Callable[[], float], wall: Callable[[], float], machine: str) -> None:
         self._clock = clock
         self._wall = wall
-        # `machine` identifies this machine since its last boot. Processes with the same id share a clock, so one can
-        # continue a countdown that another started. A dead holder's lease then expires even if no single process runs
-        # for the lease's whole TTL.
+        # An id for this machine, valid until it reboots. It lets the machine's processes share one countdown to a
+        # lease's expiry. With separate countdowns, short-lived processes might never see a lease expire.
         self._machine = machine
 
     def moment(self) -> QueueTime:

@@ -87,7 +87,7 @@ def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> b
             return False
         if monotonic() >= until:
             raise Unavailable(
-                f"timed out waiting to update {address}: too many threads of this client are updating it at "
-                "once, and the store cannot keep up"
+                f"timed out waiting to update the lock {address}: too many threads of this client are using "
+                "that lock at once"
             )
     return True

@@ -57,13 +57,13 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return a cheap test for whether this client now holds a lock, as a list of conditions on etcd keys.
+    """Return conditions on etcd keys that prove that this client now holds a lock. Return an empty list if only reading
+    the lock's whole queue can tell.
 
-    The test applies once a client ahead in the lock's ``queue`` has left. ``blocker`` is that client's key.
-    ``is_last_blocker`` is True if this client waits for nobody else. ``own`` and ``queued`` both describe this client's
-    own entry in the queue.
-
-    An empty list means that there is no cheap test, and the whole queue must be read again.
+    - ``own``: this client's local record of its lock request.
+    - ``queued``: that request's entry in ``queue``.
+    - ``blocker``: the key of a client that was ahead in the queue and has just left.
+    - ``is_last_blocker``: whether nobody else was in the way.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -92,13 +92,12 @@ class ClaimCheck(NamedTuple):
 
     # The lock request to check.
     own: OwnClaim
-    # What we expect to find in etcd, for example that this client's key still exists. If the list is empty, we read the
-    # lock's whole queue instead.
+    # A quick test of whether a client holds a lock or is still waiting, such as "its etcd key still exists". Empty
+    # if there is no quick test.
     conditions: Sequence[KeyCondition]
-    # The status that we expect the client to have, such as "waiting for the lock". It is confirmed if all
-    # the `conditions` above hold.
+    # The result of the check if all `conditions` are true, for example "still waiting for the lock".
     state: State
-    # The serialized etcd requests that fetch the lock's current state.
+    # The etcd requests that carry out this check, already serialized.
     operations: list[bytes]
 
 

@@ -141,10 +141,9 @@ class TurnstileKeys:
         return slot
 
     def free_slot(self, slot: int, reusable: bool = True) -> None:
-        """Mark the number ``slot`` as no longer in use by this client.
+        """Give back ``slot``, a random number that this client used to make its etcd key for a lock unique.
 
-        A client that queues for a lock picks a random number to make its etcd key unique. It may reuse the number
-        later. Pass ``reusable=False`` if another client has taken the number.
+        Pass ``reusable=False`` if another client has taken that number.
         """
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
@@ -265,9 +264,9 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether a held lock is flagged in etcd as wanted by another client. ``claim`` identifies the holder.
+        """Return whether another client's try-lock has failed against the lock holder ``claim``.
 
-        A client sets that flag when its try-lock fails.
+        A failed try-lock leaves a mark in etcd, to tell the holder that someone wants the lock.
         """
         return claim.token <= self._marked
 

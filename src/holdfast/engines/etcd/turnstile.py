@@ -46,8 +46,8 @@ class TurnstileOperations:
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        # `seen` is the etcd revision at which we last read the lock's queue, or 0 before the first read. A try-lock
-        # uses it for optimistic concurrency: its write fails if another client has joined the queue since.
+        # The etcd revision at which we last read the lock's queue. Only a try-lock uses it. We have read nothing yet,
+        # so a try-lock's first attempt assumes that the queue is empty.
         seen = 0
         for _ in range(TRIES):
             sent = now()
@@ -140,8 +140,8 @@ class TurnstileOperations:
             own.renew(at)
             state.unanswered.pop((keys.turnstile.address, claim.id), None)
             return own
-        # This lock request already has a key in etcd. We can keep the key alive only if it is attached to one of our
-        # own etcd leases, so move it to one if necessary.
+        # We are taking over an existing etcd key, which another client may have created. To keep the key alive, we must
+        # attach it to an etcd lease that we renew.
         lease = state.leases.get(queued.lease)
         if lease is None:
             lease = yield from state.lease(claim.ttl_s)
@@ -291,10 +291,8 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # Reading the lock's whole queue is costly. Read only our own etcd key if we need no news about other clients.
-        # For example, the lock's only holder may already know that others are waiting. This also matters for a group
-        # of processes, whose queue has one entry per member. If each member read all entries, the total cost would be
-        # quadratic.
+        # Read only our own etcd key if we need no news about the lock's other clients. If every client read the keys
+        # of all the others, the total cost would be quadratic.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
         # An etcd watch can fail silently, so read the lock's whole queue now, and again in `claim.ttl_s` seconds.
@@ -328,12 +326,12 @@ def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen
 
     ``seen`` is given only for a try-lock. It is the etcd revision at which the client last read the queue.
     """
-    # `own` is the etcd key that we want to create for this lock request. `tombstone` is a key that marks the request as
-    # cancelled. We create `own` only if neither key exists.
+    # `own` is the etcd key to create for this lock request. A delayed request may reach etcd after the client has
+    # cancelled it. The key `tombstone` then exists, and blocks the write.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
-    # A try-lock must not end up waiting behind another client. So it requires that nobody has asked for the lock since
-    # we last checked, at the etcd revision `seen`. For a blocking attempt, `seen` is None. It requires instead that all
-    # clients in the queue agree on the lock's number of permits, unless the lock is a semaphore.
+    # A try-lock must never end up waiting. So its write fails if anyone has joined the lock's queue since we read it,
+    # at the etcd revision `seen`. A blocking request has no `seen`, and only checks that all clients agree on the
+    # lock's number of permits.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

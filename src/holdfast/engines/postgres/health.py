@@ -123,7 +123,7 @@ def _pooler(queries: _HealthQueries, pid: int) -> str:
 
     ``queries`` runs SQL on the connection to examine. ``pid`` is the result of ``pg_backend_pid()`` on that connection.
     """
-    # Through a pooler, the session's process id differs from the one that libpq reports.
+    # Matching process ids mean a direct connection. A pooler would report a different id to libpq.
     if pid == queries.connection.pg.backend_pid:
         return "none"
     try:

@@ -96,10 +96,10 @@ class PostgresLink:
         return self._call(request, until)
 
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
-        """Release a lock by sending ``request``, and wake the next waiting client. ``until`` is the deadline.
+        """Send ``request``, which releases a lock, and wake the next waiting client. ``until`` is the deadline.
 
-        The wake-up works only from the PostgreSQL connection that acquired the lock, so pass
-        that connection as ``own``.
+        ``own`` must be the connection that acquired the lock. The next client is blocked on a PostgreSQL advisory lock
+        that only this connection can release.
         """
         with _BorrowedConnection(self._pool, until, own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))

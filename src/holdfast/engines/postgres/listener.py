@@ -152,9 +152,8 @@ class PostgresListener:
         made = target.make() if target.make is not None and not target.is_asynchronous else None
         if target.is_asynchronous:
             raise Unsupported(
-                "holdfast cannot call an async connection function from the thread that receives PostgreSQL "
-                "notifications: add listen_url= with the server's URL. Alternatively, connect with a URL, a "
-                "pool or a non-async function"
+                "holdfast cannot receive PostgreSQL notifications through an async connection function: also "
+                "pass the server's URL as listen_url=, or connect with a URL, a pool or a non-async function"
             )
         connection = PostgresConnection(target, max(0.05, until - monotonic()), made)
         try:

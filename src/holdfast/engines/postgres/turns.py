@@ -120,8 +120,8 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # A semaphore's client cannot just wait for the client directly ahead in the queue, because any holder may
-            # free a permit. Even a semaphore with one permit is unsuitable, since it can be resized.
+            # Do not use a blocking query to wait for a semaphore. The query watches only one other client, but any
+            # holder may free a permit. Even a one-permit semaphore may grow later.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -181,8 +181,8 @@ class TurnWaits:
         connection.turn = None
         return PASS_ON, (*call[1], lock.queue, lock.token)
 
-    # A thread that waits for a lock uses the next four methods to read PostgreSQL's answer itself, without
-    # help from a background thread. They implement the protocol `SignalReading`.
+    # The next four methods let a thread read its "lock granted" reply directly from the PostgreSQL connection. They
+    # implement the interface `SignalReading`.
 
     def begin(self, reader: object) -> bool:
         self._threads.waits = True
@@ -223,8 +223,8 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # A thread that waits for a lock also runs notification callbacks. If such a callback has called this method,
-        # the thread is already awake, so do nothing.
+        # The thread that waits for a lock may itself call this method, from a callback. It is awake
+        # then, so it needs no wake-up.
         if threading.get_ident() != self._delivering:
             # Wake the thread that waits for a lock, by writing to a socket that it watches. Do so even from a signal
             # handler in that thread, because Python resumes the wait when the handler returns.

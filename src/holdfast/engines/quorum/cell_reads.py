@@ -82,8 +82,8 @@ def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool 
         if newest[5] or (yield from _write_back(size, keys, has, cells.stamp_of(newest[1:5]))):
             return _snapshot(newest, fenced)
     raise Unavailable(
-        "the stored value could not be read, because the Redis servers disagree on it while a new lock "
-        "holder is preparing to write it; try again"
+        "cannot read the value right now: the Redis servers have different versions of it, and a new lock "
+        "holder has not finished synchronizing them; try again"
     )
 
 

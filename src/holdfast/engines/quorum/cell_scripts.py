@@ -85,19 +85,18 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# The Lua scripts below read and write a value on one Redis server. A client must hold a lock to write the value.
-# A writing client identifies itself with the first four arguments:
+# Only a lock's holder may write a stored value. In the Lua scripts below, arguments 1-4 identify that writer:
 #   1. the name of the lock
-#   2. its fencing token
+#   2. the writer's fencing token
 #   3. the id of its lock request
-#   4. a counter that goes up each time it asks for write access
+#   4. how many times it has asked for write access
 
-# This script raises the fencing token that is stored with a value, which locks out earlier writers. It returns:
-#   1. the outcome: 1 for success, 0 if the caller's token is outdated, 2 if the token is from the wrong lock
+# This script makes the caller the only client that may write a value, by storing its fencing token. It returns:
+#   1. the outcome: 1 for success, 0 if the token is outdated, 2 if a different lock protects the value
 #   2. the token that is stored now
-#   3-6. the last write's token, registration count, version number and id
+#   3-6. the last write's token, its writer's count (see argument 4), its version number, and its id
 #   7. 1 if this server's copy can be trusted, 0 if it may have been lost
-#   8. the value (for outcome 2, the name of the right lock)
+#   8. the value, or for outcome 2 the other lock's name
 RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
 local accepted = same or newer()
@@ -106,10 +105,11 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
   accepted and value()}
 """)
 
-# This script marks a replicated value as written by a new lock holder, without changing the data. This copy then
-# outranks any half-finished write of an earlier holder.
-#
-# Arguments 5-8 must match the last write's metadata, and argument 9 is the new version number. Returns 1 on success.
+# This script tags a stored value with a new lock holder's fencing token, so that unfinished writes by earlier holders
+# count as older. It returns 1 on success. The arguments are:
+#   1-4. the new holder's identity
+#   5-8. the token, count, version number and id that the last write must have
+#   9. the new version number
 COMMIT = _script(r"""
 if not same then return 0 end
 if at == ARGV[2] and within == ARGV[4] then return 1 end
@@ -127,9 +127,9 @@ return {at, within, version, op or '', applied or '', content and 1 or 0, conten
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# A writer runs this script on a Redis server that has missed a write, to replace its whole copy of a replicated record.
-# It returns 1 on success. The arguments are:
-#   1-4. the writer's lock name, fencing token, lock request id and registration count
+# This script overwrites a replicated record on a Redis server that has missed a write. It returns 1 on success.
+# The arguments are:
+#   1-4. the writer's identity
 #   5. the version number
 #   6 and up. the record's data
 RESTORE = _script(r"""
@@ -139,12 +139,11 @@ if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]
 return copy(ARGV[2], ARGV[4], 5)
 """)
 
-# This script does read repair: it updates a Redis server's outdated copy of a replicated value, and returns 1 on
-# success. It refuses the update if a writer has registered on this server since the update's content was written. That
-# writer may have started from different content. The arguments are:
-#   1-4. the lock name, fencing token, lock request id and registration count of the writer to store
-#   5-7. the token, registration count and version number with which the content was written
-#   8 and up. the content
+# This script does read repair on a Redis server's outdated copy of a value, and returns 1 on success. It refuses if a
+# newer writer has taken over, since that writer may be working from different data. The arguments are:
+#   1-4. the identity of the value's writer
+#   5-7. the token, the count and the version number with which the data was written
+#   8 and up. the data
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])
@@ -160,14 +159,14 @@ if not stands or later(at, within) or (token and later(token, opening)) then ret
 return copy(ARGV[5], ARGV[6], 7)
 """)
 
-# This script updates a lock-protected record, which consists of a value and a dictionary. The arguments are:
-#   1-4. the writer's lock name, fencing token, lock request id and registration count
+# This script writes a stored value, and updates the dictionary that is stored with it. The arguments are:
+#   1-4. the writer's identity
 #   5. the expected version
 #   6. a unique id, so that a retry is not applied twice
 #   7-8. whether to replace the value, and the new value
 #   9 and up. the updates to the dictionary
 #
-# The reply is {outcome, stored fencing token, version, a success flag for each update}. The outcomes are:
+# The reply is {outcome, stored fencing token, version, a success flag for each update}. The three outcomes are:
 #   1: success
 #   0: another writer has taken over
 #   3: this server has missed an earlier write

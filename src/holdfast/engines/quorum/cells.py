@@ -104,10 +104,10 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
 
 
 class ChosenCopy:
-    """The copy of a replicated value that a client has chosen as its starting point for writing.
+    """The newest copy of a replicated value that a new lock holder found on the Redis servers.
 
-    The client chooses the newest copy that its first attempt finds, and keeps that choice when it retries. ``content``
-    is the copy's data, and ``newest`` is its version.
+    The holder must spread this copy to a majority of the servers before writing. A retry uses the same copy.
+    ``content`` is its data, and ``newest`` is its version.
     """
 
     __slots__ = ("content", "newest")
@@ -118,13 +118,12 @@ class ChosenCopy:
 
 
 def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Operation[CellReply]:
-    """Make the caller the only client that may write a replicated value. Return a reply that
-    contains the current value.
+    """Make the caller the only client that may write a replicated value. Return a reply with the current value.
 
     - ``size``: the number of Redis servers. A majority must agree.
     - ``keys``: where Redis stores the value.
     - ``fence``: the caller's lock and fencing token.
-    - ``choice``: remembers which copy of the value was chosen. Pass the same object again when retrying.
+    - ``choice``: keeps this function's progress between retries. Pass the same object each time.
     """
 
     def raised(replies: Replies) -> list[int]:
@@ -154,9 +153,10 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # The servers may have different versions of the value, so choose the newest one to copy to the others. If an
-        # earlier, failed attempt has already chosen one, stick to it, because the copying may have begun.
+        # Choose the newest version of the stored value, to copy it to the other Redis servers. On a retry, keep the
+        # earlier choice, because the copying may have begun.
         newest = choice.newest = choice.newest or newest
+        # The copy counts as a new write, so it gets the next version number.
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
     if not (begun and len(has) >= majority(size)):
@@ -165,8 +165,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
             choice.content = yield from content_of(size, keys, has, newest)
             if choice.content is None:
                 raise Unavailable(
-                    "cannot write the lock-protected value, because its newest content could not be read "
-                    "first: the Redis servers that have that content no longer answer; try again"
+                    "cannot write the value: the Redis servers must first be synchronized, but those with "
+                    "the newest data no longer answer; try again"
                 )
         yield from _commit(size, keys, fence, newest, version, lacks, choice.content)
     value: bytes | None = replies[has[0]][7] if has else choice.content and choice.content.value
@@ -186,13 +186,11 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Store the same copy of a value on a majority of the Redis servers, tagged with the caller's fencing token.
+    """Rewrite a replicated value on a majority of the Redis servers, under the caller's fencing token. Unfinished
+    writes by earlier lock holders can then no longer override it.
 
-    The copy with the highest token counts as the newest. So this copy wins over any unfinished write by an earlier
-    lock holder.
-
-    ``newest`` identifies the copy, and ``version`` is the version number that it gets. The servers in ``lacks`` do not
-    have the copy, so they are sent its data, ``content``.
+    ``newest`` is the version to rewrite, and ``version`` is its new number. ``lacks`` lists the servers that
+    need its data, ``content``.
     """
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
@@ -206,9 +204,8 @@ def _commit(
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
             raise OutcomeUnknown(
-                "another client tried to write the stored value at the same time, so too few Redis servers "
-                "confirmed this client as the writer; check that this client still holds the lock before "
-                "trying again"
+                "could not get write access to the value, because another client asked for it at the same "
+                "time; check that this client still holds the lock before trying again"
             )
         raise _partly(replies, count_acks(replies)) or majority_error("open", replies)
 
@@ -236,11 +233,9 @@ class CellContent(NamedTuple):
         return cls(stamp_of(dump[:4]), applied, value if has_value else None, fence, entries)
 
     def body(self, *, op: bool) -> list[bytes]:
-        """Encode this record as Lua script arguments, for copying it to another Redis server.
-
-        The keyword argument ``op=True`` adds the id and result of the last write. The server needs them to recognize
-        a duplicate of that write.
-        """
+        """Encode this record's data as arguments for the Lua script that copies it to another Redis server."""
+        # If `op` is true, include the id and result of the record's last write. The receiving server can then
+        # recognize a retry of that write.
         last = (self.stamp[3], self.applied) if op else (b"", b"")
         return [self.value or b"", b"0" if self.value is None else b"1", *last, *self.entries]
 
@@ -319,14 +314,11 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
 def _catch_up(
     size: int, keys: bytes, put: PutArguments, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
-    """Copy a replicated value to the Redis servers that missed a write. Return those that confirmed the copy.
+    """Copy a replicated value from the up-to-date Redis servers ``done`` to the outdated servers ``behind``. Return the
+    servers that confirmed the copy.
 
-    - ``size``: the number of servers.
-    - ``keys``: where Redis stores the value.
-    - ``put``: the current write. The lagging servers refused it, because they had missed an earlier one.
-    - ``version``: the value's version number after that write.
-    - ``done``: the servers to copy from.
-    - ``behind``: the servers to copy to.
+    ``put`` is the latest write, and ``version`` is the version number that it produced. ``keys`` says where Redis
+    stores the value, and ``size`` is the total number of servers.
     """
     fence = put.fence
     content = yield from content_of(size, keys, done, (fence.token, fence.opening, version, put.op_id.encode()))

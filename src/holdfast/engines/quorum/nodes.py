@@ -39,10 +39,7 @@ READMIT_EVERY_S = 0.3
 they have lost their data.
 """
 
-NOT_ASKED = Unavailable(
-    "no reply from this Redis server, because the request was sent only to other servers; this does not mean that "
-    "the server has failed"
-)
+NOT_ASKED = Unavailable("this Redis server was skipped: the request was meant only for other servers")
 
 _TWO = bulk("2")
 NODE_KEYS = bulk(f"{CHANNELS}quorum:node") + bulk(f"{CHANNELS}quorum:numbers")

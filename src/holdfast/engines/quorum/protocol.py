@@ -236,9 +236,6 @@ def leave(size: int, body: Any) -> Operation[bool]:
     return gone < majority(size)
 
 
-# The following code renews leases on a majority of the Redis servers.
-
-
 class RestoredClaim(Protocol):
     """A builder of the request that writes a held lock back to one Redis server.
 
@@ -247,10 +244,11 @@ class RestoredClaim(Protocol):
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock on a Redis server that has lost it.
+        """Build the request that restores this client's lock, with its fencing ``token``, on a
+        Redis server that has lost it.
 
-        The server refuses if it has issued a fencing token higher than ``token``. With ``strict``, it also refuses if
-        it knows of a higher token from the other servers.
+        The server refuses if it has issued a higher token. With ``strict``, tokens that it may have issued before
+        losing its data count too.
         """
         ...
 

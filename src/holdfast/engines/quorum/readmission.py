@@ -71,16 +71,16 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # Before a wiped server can rejoin the quorum, we need the state of a majority of healthy servers. Too few have
-        # answered, so give up for now.
+        # A wiped server must learn the highest fencing token from a majority of healthy servers before it votes again.
+        # Too few of them have answered, so give up for now.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
     # Find the highest fencing token issued so far. A server that lost its data must continue above
     # it, or tokens could repeat.
     highest = max(state.highest for state in known)
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    # If the highest fencing token is 0, no client has ever held a lock or stored a value. A wiped server has then lost
-    # nothing, so it counts as `whole`.
+    # `whole` means "no stored values were lost". Storing a value requires a fencing token. So if no token was ever
+    # issued, there was nothing to lose.
     whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)

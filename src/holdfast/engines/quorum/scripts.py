@@ -286,10 +286,11 @@ return table.concat(replies, ' ')
 """,
 )
 
-# This script restores a held lock on a Redis server that has lost it, for example in a restart. It refuses if the
-# server has issued a higher fencing token in the meantime. The arguments are those of the script `TAKE`, followed by
-# the lock's token and a flag `strict`. With that flag, the script also refuses if the server may have issued a higher
-# token before it lost its data.
+# This script restores a held lock on a Redis server that has lost it. It refuses if the server has issued a higher
+# fencing token. The arguments are:
+#   1-8. the original lock request
+#   9. the lock's fencing token
+#   10. '1' to also count tokens that the server may have issued before it lost its data
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,
@@ -375,9 +376,9 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 
 # This script lets a Redis server grant locks again after it has lost its data. Its arguments are:
 #   1. the time at which the loss was noticed
-#   2. the highest fencing token that a majority of the servers has issued
+#   2. the highest fencing token issued so far, which new tokens must exceed
 #   3. the longest lease TTL in ms
-#   4. '1' if it is certain that none of the application's own values were lost
+#   4. '1' if the server certainly had no user data to lose
 ADMIT = Script(
     LAYOUT_LINE,
     r"""

@@ -78,8 +78,8 @@ class QuorumSubscription(NodeSubscription[int]):
     def begin(self) -> bool:
         if not self.is_ready:
             raise self.refusal or Unavailable(
-                "cannot receive notifications about locks: a majority of the quorum's nodes has not confirmed "
-                "the subscription to this client's Pub/Sub channel"
+                "cannot subscribe to lock notifications: a majority of the quorum's nodes has not confirmed "
+                "the subscription"
             )
         has_begun, self._has_begun = self._has_begun, True
         return not has_begun

@@ -183,8 +183,8 @@ class RedisEngine:
         packed = b"%b%b$%d\r\n%b%b\r\n%b$%d\r\n%b\r\n%b" % (
             _SEVEN, keys.packed, len(keys.tombstone) + size, keys.tombstone, id, keys.last_token, size, id, arguments
         )  # fmt: skip
-        # 18 is the number of Redis command arguments that are encoded in `packed`: the key count, 7 keys, the id of the
-        # lock request, and the 9 values in `arguments`.
+        # The byte string `packed` contains 18 Redis arguments: 1 key count + 7 keys + 1 request id +
+        # 9 values from `arguments`.
         return ScriptCall(scripts.ENTER, 18, packed)
 
     def _first_enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:

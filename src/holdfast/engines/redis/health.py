@@ -178,7 +178,7 @@ def _read_config(
             unread[name] = one_line(reply.text)
         elif unwrap(reply):
             says[name] = reply[1].decode(errors="replace")
-    # INFO reports only three of the settings.
+    # If CONFIG GET was refused, fall back on the output of INFO for the settings that it includes.
     for name, in_info in (("maxmemory", "maxmemory"), ("maxmemory-policy", "maxmemory_policy")):
         if name in unread and in_info in info:
             says[name] = info[in_info]
@@ -203,9 +203,8 @@ def _read_replica(server: RedisTarget, primary: NodeFacts, host: str, needs: Com
     try:
         if "path" in server.options:
             raise Unavailable(
-                "the Redis replica was not checked, because the primary is reached through a Unix socket and "
-                "the replica's address may not be valid on this machine: connect over TCP to check the "
-                "replica's settings too"
+                "the Redis replica's settings were not checked: connect to the primary over TCP instead of a "
+                "Unix socket to check them"
             )
         facts = read_server(server.at(name, int(port)), b"", needs, timeout_s, 0.0)
     except HoldfastError as error:
@@ -363,7 +362,7 @@ def _call_at(engine: RedisEngine, slots: SlotMap, node: Address) -> bytes:
             if slots.owner(slot_of(call)) == node:
                 return call.by_sha()
         except Unavailable:
-            # We are trying out key names until one maps to `node`, a server in the Redis cluster. This name maps to no
-            # server at all, so skip it.
+            # No server in the Redis cluster serves this key's hash slot. Try the next key name, since we need a
+            # key that is stored on `node`.
             continue
     return b""

@@ -60,8 +60,8 @@ class RedisLockKeys:
         self.alone = ""
         # Whether this client had to wait the last time it asked for the lock.
         self.queues = False
-        # The deadline for releasing the lock cheaply, with one plain Redis command instead of a Lua script. It equals
-        # the expiry time of this client's lease.
+        # The time at which this client's lease expires, if it got the lock while nobody was waiting. Until then, it may
+        # release the lock with a plain Redis command instead of a Lua script.
         self.alone_until = 0.0
         # The parameters of the last lock request.
         self.last: tuple[object, ...] = ()
@@ -132,8 +132,8 @@ class RedisKeys:
         """Return the five Redis keys that store the queue of the lock named ``address``,
         encoded as Lua script arguments.
         """
-        # The result is not cached on purpose. Listing or renewing many locks calls this method for each of them. That
-        # would push the names of frequently used locks out of the cache.
+        # Do not cache the result. Listing or renewing many locks at once would flood the cache, and evict
+        # the frequently used entries.
         return _pack_five(self._name(address).encode())
 
     def pack_lock(self, address: str) -> bytes:

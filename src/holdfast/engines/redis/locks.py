@@ -81,11 +81,10 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether ``turnstile`` describes an ordinary exclusive lock, rather than a semaphore, for example.
+    """Return whether the lock ``turnstile`` is an application's exclusive lock, and not, for example, a semaphore.
 
-    Ordinary locks are stored in a faster format in Redis, which the first version of holdfast cannot read. The
-    library's internal locks do not count as ordinary. They keep the old format, so that processes that run the first
-    version can still join a batch job or a set of partitions.
+    Only such locks may use the newer, faster storage format in Redis. holdfast's internal locks keep the old format, to
+    stay compatible with its first version.
     """
     return (
         turnstile.kind == "lock"

@@ -155,15 +155,16 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
-    """Return the indexes of the requests to send again, for example because the server did not know their Lua scripts.
+    """Return the indexes of the Redis requests to send again, for example because the server did
+    not know their Lua scripts.
 
-    A refused request that has a fallback is replaced by that fallback in ``bodies``.
+    If a request has to be rewritten before its retry, update it in ``bodies``.
     """
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
-            # This request guessed wrong about how the lock is stored in Redis. Either the lock has another format, or
-            # a plain HDEL was not enough to release it. `other` is the request to send instead.
+            # Retry with the replacement request `other`. This happens, for example, if the request was built for the
+            # old storage format of a lock, but Redis has the new one.
             bodies[i] = other
             again.append(i)
         elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again and again[-1] == i - 1):

@@ -235,7 +235,7 @@ def trial_publish(prefix: bytes, channels: dict[bytes, str]) -> bytes:
 
     ``prefix`` is put before the command's name: ``S`` gives the sharded form, SPUBLISH.
     """
-    # Send this command before subscribing, because a subscribed connection cannot publish.
+    # The caller must test its permission to publish before it subscribes. A subscribed Redis connection cannot publish.
     return pack(prefix + b"PUBLISH", next(iter(channels)), "")
 
 

@@ -232,8 +232,8 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                         # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # Redis refused this request, so retry with the alternative request `other`. We have to do this only
-                    # after a cluster's ASK redirect. In all other cases, the connection retries by itself.
+                    # Redis's reply calls for a follow-up request, `other`. Normally the connection sends that by
+                    # itself. After a cluster's ASK redirect it does not, so we send it here.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:

@@ -44,8 +44,8 @@ FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 class StoredTurnstile(NamedTuple):
     """The stored state of the queue of a lock."""
 
-    # The total number of permits: 1 for an exclusive lock, or the size of a semaphore. If clients disagree on the size,
-    # the first waiter decides. If nobody is waiting, the newest holder decides.
+    # The total number of permits: 1 for an exclusive lock, or the size of a semaphore. Each client states a size when
+    # it asks for a permit. We use the first waiter's number, or the newest holder's if nobody waits.
     capacity: int
     # 1 if this lock sends a notification whenever a client joins or leaves its queue, else 0.
     announces: int
@@ -82,8 +82,8 @@ class ClaimsTransaction:
         # Messages such as "you now hold the lock", by recipient id. They are sent only after this SQLite
         # transaction has committed.
         self.outbox: dict[str, list[Signal]] = {}
-        # Instructions for the crash detector, saying which processes to start or stop watching. They are kept here
-        # until this SQLite transaction has committed.
+        # Waiting clients watch the processes ahead of them in a lock's queue, to notice crashes. This list says which
+        # watches to start or stop once the transaction has committed.
         self.watches: list[tuple[str, Signal, set[str] | None]] = []
 
     # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
@@ -124,8 +124,8 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # The first client in line decides the semaphore's size. A client with an old holdfast version states no
-                # `size`. For such a client, grow the semaphore only if its request for `weight` permits would not fit.
+                # Use the semaphore size that this waiting client was configured with. Old holdfast versions store no
+                # `size`, so for them just make sure that the requested `weight` permits fit.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -160,10 +160,10 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record that a waiting client wants the semaphore ``address`` to have the size ``capacity``.
+        """Save ``capacity``, the semaphore size that a waiting client was configured with. The semaphore takes that
+        size once the client is first in line.
 
-        The semaphore is resized when that client reaches the front of the queue. Return the
-        semaphore's up-to-date database row.
+        ``token`` identifies the client. ``stored`` is the semaphore's database row. Return the updated row.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:

@@ -59,8 +59,8 @@ class SignalListener:
         # while those checks are paused.
         self._paused = False
         self._in_a_row = 0
-        # Messages such as "lock granted" are normally read by a background thread. If an application thread is reading
-        # them instead, this field identifies it. No mutex guards the field.
+        # While an application thread waits for a lock, it may read the notification socket itself. `_reader` identifies
+        # that thread. No mutex guards this field.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False

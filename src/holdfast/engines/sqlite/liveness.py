@@ -92,9 +92,9 @@ class LivenessLock:
         return self._is_at_path(self.fd)
 
     def close(self, *, remove: bool) -> None:
-        """Unlock and close the file that tells other processes that this one is alive. Optionally delete the file too.
+        """Unlock and close this process's "I am alive" file. If ``remove`` is true, delete the file too.
 
-        A file that is left behind looks like a crash, so other processes will free this process's distributed locks.
+        Other processes treat a leftover file as a crash, and free the dead process's distributed locks.
         """
         if self.fd >= 0:
             if remove:

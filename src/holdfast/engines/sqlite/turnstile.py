@@ -186,14 +186,13 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # Another process may hand its locks over to us and then exit. So treat this lock's previous
-            # owner, the process with the id `inbox`, as alive for now. Otherwise its remaining locks could be
-            # deleted before we take them over.
+            # We may be taking over leases from another process, whose id is `inbox`. Count that process as alive, even
+            # if it has exited. Otherwise crash cleanup could delete the leases that we have not taken over yet.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # Give any free permits to waiting clients, in case an older holdfast version that shares this database
-                # did not. We call `_remove` only for its last step, which hands out permits.
+                # Older holdfast versions that share this database may leave clients waiting although permits are free.
+                # Grant those permits now: `_remove` does so even with nothing to remove.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

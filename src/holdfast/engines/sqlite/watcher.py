@@ -50,10 +50,9 @@ class ProcessWatcher:
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
-        """Start watching for crashes of the processes that are ahead of this client in the
-        queue for the lock ``address``.
+        """Arrange for a client that waits for the lock ``address`` to be woken if a process ahead of it crashes.
 
-        ``inboxes`` identifies those processes. If one dies, the client can be woken with the message ``waiter``.
+        ``waiter`` is the notification to send to the client. ``inboxes`` are the ids of the processes to watch.
         """
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
@@ -117,8 +116,8 @@ class ProcessWatcher:
         return batch
 
     def _signals_for(self, address: str) -> Iterable[Signal]:
-        """Yield the notifications to send after a process has crashed while holding or
-        waiting for the lock ``address``.
+        """Yield the wake-up messages for threads that watch or wait for the lock ``address``, after a
+        process in its queue has crashed.
         """
         nudged = False
         for waiter in self._waiting.get(address, {}):

@@ -69,9 +69,9 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The success reply for the latest update of a value that is stored in ZooKeeper.
+        """Rebuild the "write succeeded" reply for the last write to this ZooKeeper value.
 
-        If a client sends the same update twice, it gets this reply again, and the update is not repeated.
+        A client that retries that write gets the same reply, and nothing is written twice.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)

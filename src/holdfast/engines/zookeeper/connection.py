@@ -86,12 +86,12 @@ class _SocketWrite:
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # The ZooKeeper client kazoo uses these entries to match replies to requests. It must get each entry only once,
-        # so keep them in an iterator, which is empty after its first use.
+        # `entries` has one record per request, for matching ZooKeeper's replies to requests. An iterator ensures that
+        # no record is registered twice, even if a signal handler reruns the sending code.
         self.entries = iter(entries)
         self.data = data
-        # `data` must be sent only once, even if a signal handler interrupts us and also tries to send it. A lazy `map`
-        # guarantees that: only the first iteration over it calls `send(data)`.
+        # `map` is lazy: the first iteration calls `send(data)`, and later ones do nothing. So `data` is never sent
+        # twice, even if a signal handler reruns the sending code.
         self.sending = map(send, (data,))
         # After the send, this list holds one number: how many bytes the socket accepted. It stays empty if
         # the socket is full or broken.
@@ -124,8 +124,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # These bytes remain from the last write, because the socket has not accepted them yet.
         self._write_begun: _SocketWrite | None = None
-        # True if a signal handler has used this connection while we were encoding requests. We must then encode them
-        # again, with fresh request ids.
+        # A signal handler may send requests, say to release a lock, while we are encoding ours. It uses up the request
+        # ids that we chose. This flag tells us to encode again with new ids.
         self._was_interrupted = False
 
     def post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
@@ -176,8 +176,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     def _write_requests(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
         self._was_interrupted = False
         write = self._new_write(requests)
-        # Put no function call between this check and the next assignment. Python can run a signal handler at any
-        # call, and the check would miss that interruption.
+        # Do not call any function between this `if` and setting `_write_begun`. A signal handler could run during the
+        # call and use the connection unnoticed.
         if self._was_interrupted:
             return False
         # Record this socket write as in progress. If a signal handler now interrupts us and uses the same

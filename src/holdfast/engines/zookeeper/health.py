@@ -183,8 +183,7 @@ def _ask_admin_server(host: str, facts: dict[str, str], unread: dict[str, str], 
         config = _ask_admin(host, "configuration", timeout_s)
         if str(config.get("client_port", "")) != host.rpartition(":")[2]:
             raise ValueError(
-                "port 8080 is not the admin port of this ZooKeeper server: the service on that port belongs "
-                "to a server with another client port"
+                "port 8080 is not the admin port of this ZooKeeper server: it seems to belong to a different server"
             )
         properties = _ask_admin(host, "system_properties", timeout_s)
     except (OSError, http.client.HTTPException, ValueError, AttributeError) as error:

@@ -196,9 +196,10 @@ class ClaimQueue:
         return ["!".join(self._fields[position - 1 - step]) for step in steps]
 
     def predecessor(self, name: str) -> str:
-        """Return the name of the entry directly ahead of ``name`` in the queue of a lock or semaphore.
+        """Return the name of the entry just ahead of ``name`` in a semaphore's queue, if its release is sure to free
+        enough permits for ``name``.
 
-        Return '' if there is no such entry, or if its release might not free enough permits for ``name``.
+        Otherwise, or if ``name`` is first, return ''.
         """
         position = self.names[name]
         if not position:

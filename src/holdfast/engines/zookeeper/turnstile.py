@@ -296,8 +296,8 @@ class TurnstileOperations:
         - ``existed``: whether the request was in the lock's queue. The tombstone records this.
         """
         state = self.state
-        # The tombstone keeps a delayed message from queueing the ended lock request again.
-        # An ephemeral node is enough, because ZooKeeper ignores a session's messages once the session has ended.
+        # A late "acquire" message could put a cancelled request back in the lock's queue. The tombstone prevents that.
+        # It can be ephemeral, because ZooKeeper ignores messages from an ended session.
         tombstone = f"{parent}/{tombstone_name(claim_id, existed)}"
         steps: list[Any] = [Create(tombstone, b"", state.target.acl, EPHEMERAL)]
         if queued is not None:

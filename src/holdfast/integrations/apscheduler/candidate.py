@@ -131,16 +131,19 @@ class SchedulerCandidate:
         self._news.set()
 
     def note_next_check(self, wait_s: float | None, failed: bool) -> None:
-        """Record that APScheduler is going to sleep for ``wait_s`` seconds, or indefinitely if that is None.
+        """Record that APScheduler will next check for due jobs in ``wait_s`` seconds. None
+        means that no check is planned.
 
-        Pass ``failed=True`` if it could not start all due jobs. Those jobs are then allowed to start late.
+        ``failed`` means that some due jobs did not start. Their deadlines are extended, so that
+        APScheduler does not skip them.
         """
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            # APScheduler has now started all overdue jobs. So stop allowing jobs extra time to start late.
+            # `_gap_s` extends the start deadlines of jobs that a failover delayed. Those jobs have
+            # now all started, so reset it.
             self._gap_s = 0.0
-        # Remember when APScheduler will wake up, in case a new job makes it necessary to wake it sooner. The 0.1 s
-        # margin avoids needless wake-ups.
+        # A job that is due before `_next_check_at` makes us wake APScheduler early. Subtract 0.1 s, because waking it
+        # less than 0.1 s early is not worthwhile.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
@@ -174,9 +177,8 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # Another machine has already run this scheduled job for the last time. Remove the job here, or
-            # it would run once too often. A job whose next run is in the future is kept, because it is a new job
-            # that reuses an old id.
+            # The job's schedule has no runs left, because another machine did the last one. Remove our overdue copy, or
+            # it would run again. A copy that is not due yet is a new job with the same id, and stays.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -243,8 +245,8 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # Allow scheduled jobs to start late after an outage. The outage may have begun before this process started, so
-        # assume that it lasted at least two lease TTLs.
+        # APScheduler skips jobs that are too late, so we extend their deadlines by the time spent without a leader.
+        # That time may predate this process, so assume at least two TTLs of the leader's lease.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -266,10 +268,10 @@ class SchedulerCandidate:
         self._finish_jobs(leadership, cell)
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
-        """Wind down as the leading APScheduler scheduler: start no more jobs, and save when each job last ran.
+        """Stop starting scheduled jobs, because this process is giving up the leadership.
 
-        ``cell`` is the record on the server that holds those times. If this scheduler was asked to hand over its
-        leadership, also wait for the running jobs to end.
+        Save each job's last run time in ``cell``, a record on the server. If another process asked to take over, also
+        wait for the running jobs.
         """
         # APScheduler holds `_jobstores_lock` while it starts due jobs and saves them. Take the lock, so that any such
         # work is finished before this scheduler stops acting as the leader.
@@ -301,8 +303,8 @@ class SchedulerCandidate:
         The times are written to ``cell``, a record on the server. If the server has trouble, log a warning and
         leave the write for later.
         """
-        # Mark the jobs' run times as saved first, and then save them. In the opposite order, a job run that happens
-        # during the save would wrongly count as saved.
+        # A job that runs during the save sets `_is_stored` to False, to ask for another save. So set it to True before
+        # saving, or we would overwrite that request.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):

@@ -55,10 +55,10 @@ class LastRuns:
         return self._elsewhere.pop(job_id, None)
 
     def dump(self, present: Collection[str], max_bytes: int) -> bytes:
-        """Encode the last run time of each APScheduler job as JSON. Drop the oldest times if the result
-        would exceed ``max_bytes``. After a failover, a job whose time was dropped starts its schedule afresh.
+        """Encode each scheduled job's last run time as JSON, dropping the oldest times to fit ``max_bytes``. A
+        scheduler that loads the JSON treats a dropped job as new.
 
-        ``present`` has the ids of the jobs that are still scheduled. No more than `KEPT` other jobs are included.
+        ``present`` has the ids of the existing jobs. Times of deleted jobs are included too, up to `KEPT` of them.
         """
         absent = [job_id for job_id in self._all.copy() if job_id not in present]
         if len(absent) > KEPT:

@@ -104,7 +104,9 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             # running any jobs. So catch them all.
             if isinstance(trouble, jobstores.JobLookupError) and self._not_stored is None:
                 log.info(
-                    "a job was removed by another process just as this scheduler was starting that job: %s", trouble
+                    "APScheduler could not update a due job, because another process had just removed it; "
+                    "continuing with the other jobs: %s",
+                    trouble,
                 )
                 wait_s = 0.0
             else:
@@ -143,10 +145,10 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         super()._real_add_job(job, jobstore_alias, replace_existing)
 
     def _keep_next_run_time(self, job: Any, jobstore: Any) -> None:
-        """Copy the next run time of ``job`` from the shared ``jobstore``, so that adding the job
-        again does not reset its timer.
+        """Give ``job`` the next run time already saved in the shared ``jobstore``. Otherwise each process that starts
+        up and adds the job would reset its timer.
 
-        This applies only if the job's trigger is unchanged and another process is running the schedule.
+        Do nothing if the job's trigger has changed, or if no other process is the leader.
         """
         if jobstore is None or is_private(jobstore):
             return

@@ -279,8 +279,8 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         head = self.make_key("", version=version)
         if self.make_key(search, version=version) != head + search:
             raise Misuse(
-                "keys cannot be searched, since the KEY_FUNCTION of this cache does not put the original key at "
-                "the end of the stored key"
+                "cannot search this Django cache by key pattern: its KEY_FUNCTION setting must return a "
+                "string that ends with the key it was given"
             )
         pattern = re.sub(r"\\(.)|\[\^", lambda found: glob.escape(found[1]) if found[1] else "[!", search)
         matches = re.compile(fnmatch.translate(pattern)).match

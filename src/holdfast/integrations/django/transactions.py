@@ -81,9 +81,11 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # Add no second callback inside Django's `TestCase`. It never commits, and tests may count the callbacks.
+            # `_Commit.of` registers an extra `on_commit` callback. Skip that inside Django's `TestCase`, which never
+            # commits and whose tests may count the callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
-                # Make sure that the lock is released before the application's own `on_commit` callbacks run.
+                # Django runs `_Commit` before all other `on_commit` callbacks. Have it call `end`, so that the
+                # distributed lock is released before they run.
                 _Commit.of(connection).ends.add(end)
 
     def __exit__(
@@ -197,9 +199,9 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the object that will release ``lock`` when the current Django transaction ends, or None.
+    """Return the pending release of ``lock``, which waits for the current Django transaction to end.
 
-    Only ``with lock:`` blocks that are still running count. If they are nested, return the object for the innermost.
+    Each ``with lock:`` block in a transaction schedules one. Return that of the innermost running block, or None.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

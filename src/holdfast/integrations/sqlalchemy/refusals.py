@@ -34,9 +34,9 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
     if any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants):
         name = mapper.class_.__name__
         raise Misuse(
-            f"{what} would change rows of {name} without checking their fencing tokens: use "
-            "execute_fenced(session, update(…), lease), or change the objects and flush the session. To skip "
-            f"the check on purpose, use {name}.__table__ in the statement"
+            f"{what} would change rows of {name} without checking their fencing tokens. Use "
+            "execute_fenced(session, update(…), lease), or change the objects and flush the session. For an "
+            f"unchecked write, run the statement on {name}.__table__"
         )
 
 

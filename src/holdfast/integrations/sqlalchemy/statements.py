@@ -65,9 +65,8 @@ def _fence_of(statement: Update | Delete) -> ColumnElement[int]:
     entity = statement.entity_description.get("entity")
     if isinstance(entity, type) and issubclass(entity, Fenced):
         raise Misuse(
-            "this statement cannot check fencing tokens, because it changes only the table of "
-            f"{entity.__name__}, and the 'fence' column is in the table of its base class: load the objects "
-            "with a SQLAlchemy Session and change them there instead"
+            f"this statement cannot check fencing tokens, because {entity.__name__} inherits its 'fence' "
+            "column from another table: load and change the objects with a SQLAlchemy Session instead"
         )
     raise Misuse(
         f"{table} has no column 'fence' to store fencing tokens in: add Column('fence', BigInteger, "

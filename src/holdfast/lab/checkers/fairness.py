@@ -77,10 +77,10 @@ class _Queues:
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Check a lock for unfairness after a client has acquired it. Mark each waiter that is now blocked by
-        clients who arrived later.
+        """Detect queue jumping in a test's log. If later arrivals have taken the permits that a waiter needs, list
+        them in its ``overtaken_by``.
 
-        ``began`` is the new holder, and ``holding`` lists all holders. ``most`` is the lock's number of permits.
+        ``began`` is the lock's newest holder. ``holding`` lists all its holders, and ``most`` is its number of permits.
         """
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():

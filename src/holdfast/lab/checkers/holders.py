@@ -87,8 +87,8 @@ class Holders:
         id, who, weight = own["id"], own["who"], own.get("weight")
         asked = self._weights.pop(id, 1)
         if id in self._over:
-            # The log shows that this lease ended before its process even learned that it had the lock. So do not
-            # track the process as a holder.
+            # The news that the lock was granted came too late: the lease had already ended. So the process
+            # does not count as a holder.
             self._over.discard(id)
             return None
         if own["at"] <= self._dying_until.get(who, -1.0) or id in self._by_id:

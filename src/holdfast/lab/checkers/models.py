@@ -207,8 +207,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # In a test's log, each write refers to the "open" call that gave the client write access. This maps the id of
-        # each "open" call to its fencing token and related ids.
+        # A client must "open" a stored value before writing it. Remember the fencing token of each "open" call, by call
+        # id, to look it up for the writes.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:

@@ -109,8 +109,8 @@ class _Search:
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # The linearizability checker's current guesses at what has happened. Each guess has a state of the data, and a
-        # bit mask that says which pending operations were applied.
+        # Concurrent operations can take effect in many orders. Track every outcome that is still possible, as a pair:
+        # (value of the key, bit mask of the operations applied).
         self.configurations: set[Configuration] = {(model.initial(), 0)}
         # An operation is "silent" if it changes no data, like a read. This dict holds the silent operations that
         # are still in progress, by id.
@@ -121,14 +121,14 @@ class _Search:
         # The ids of pending writes, in groups. Identical writes of unknown outcome share a group, and the
         # linearizability checker tries them in only one order. Any other write has a group of its own.
         self.alike: dict[Hashable, list[int]] = {}
-        # Maps the id of each pending write in the linearizability check to the key of its group in `self.alike`.
+        # The reverse index of `self.alike`: it maps each id to the key under which that id is listed.
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
         # A bit mask of the operations with an unknown outcome, for example after a timeout. The linearizability checker
         # tries each both ways: as applied, and as not applied.
         self.maybe = 0
-        # A refused "open" (a request for write access) may have been a retry. So the linearizability checker models its
-        # first attempt as a separate operation. This maps each such request's id to that operation's id.
+        # A refused "open" call may be a retry whose first attempt succeeded unnoticed. So the checker adds a
+        # hypothetical first attempt. This maps the call's id to that attempt's id.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
@@ -286,10 +286,10 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a copy of the logged request ``refused``, with its outcome set to "unknown".
+    """Return a stand-in for a possible earlier attempt at the request ``refused``. Its outcome is "unknown".
 
-    A linearizability check needs this copy because clients retry. The server may have accepted the first attempt,
-    and refused only the retry.
+    Clients retry when a reply is lost. So the server may have accepted a first attempt that
+    the test's log does not show.
     """
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence

@@ -40,8 +40,8 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # Each lock has a timer that detects whether the lock is stuck. This maps each lock to the moment at which its
-        # timer was last updated or reset.
+        # For each lock, the time of its latest acquisition, release or abandoned wait. Waiting time is
+        # counted only from then on.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
@@ -94,10 +94,11 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Report a test failure if the server took more than ``self.bound_s`` seconds to answer a request. Time during
-        injected faults is not counted.
+        """Check that a request got its reply within ``self.bound_s`` seconds, and record a violation if not. Time
+        during injected faults does not count.
 
-        ``begin`` is the logged request, and ``at`` is when the wait ended. If a reply was logged, pass it after ``at``.
+        ``begin`` is the request. ``at`` is the time when the wait ended. ``*end`` holds the
+        reply, or is empty if none came.
         """
         if self.calm is None:
             return

@@ -29,11 +29,11 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("tokens")
     holders = Holders()
     fits = capacities({})
-    # For each lock, the logged acquisitions with the highest fencing tokens so far. The inner dict is keyed by the
-    # number of permits acquired, which can vary for a semaphore.
+    # `newest[lock][n]` is the acquisition with the highest fencing token so far, among those that took n permits. The
+    # permits decide whether two holders of a semaphore exclude each other.
     newest: dict[Name, dict[int, Event]] = {}
-    # Fencing tokens must rise. So for each lock request in the test's log, remember the acquisition that had the
-    # highest token at that moment. The key is the request's id.
+    # A new lock request must get a higher fencing token than all earlier holders had. This maps each request's id to
+    # the earlier acquisition with the highest token.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

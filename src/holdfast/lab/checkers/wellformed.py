@@ -42,8 +42,8 @@ def check(events: Iterable[Event]) -> Verdict:
         elif what in ("lost", "left"):
             over.setdefault(("ask", event["id"]), event)
     for name, event in (over | ended).items():
-        # Report each result in the test's event log that has no matching request. This must wait until the whole log is
-        # read, because the grant of a partition can be logged before the request for it.
+        # Every reply in the log needs a matching request. Check this only after reading the whole log, because the two
+        # can be logged out of order.
         if name not in begun:
             verdict.add(
                 "no beginning",

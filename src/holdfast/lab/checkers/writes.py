@@ -184,10 +184,9 @@ class _Set:
                     )
 
     def _contents(self, read: Event, verdict: Verdict) -> set[Any]:
-        """Return the elements that a test saw in one logged ``read`` of a shared set.
+        """Return the elements of a set, as listed in the log entry ``read``.
 
-        Report a violation in ``verdict`` for each duplicate. Also report each element that no process had tried to add,
-        or whose addition was refused or failed.
+        Add a violation to ``verdict`` for each element that appears twice, or that cannot have been added successfully.
         """
         verdict.checked += 1
         found = Counter(_elements(read))

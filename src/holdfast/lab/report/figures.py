@@ -77,7 +77,7 @@ class HandOver(NamedTuple):
 
     key: Name
     cause: str
-    # When the gap between two holders of the lock began. The gap counts only from the moment that a process is waiting.
+    # The time from which the lock was free and a process was waiting for it.
     start: float
     end: float
 
@@ -115,10 +115,10 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Return a test's throughput over time, as a pair ``(skipped, counts)``.
+        """Return the throughput while a test was injecting faults, as ``(start, counts)``.
 
-        ``counts`` lists the number of successful operations per `WINDOW_S` seconds, until fault injection ends. Leading
-        zeros are left out, and ``skipped`` says how many.
+        ``counts`` has the number of successful operations in each interval of `WINDOW_S` seconds. It begins at interval
+        number ``start``, the first with a success.
         """
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
@@ -240,10 +240,12 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Pick up to ``most`` highlights for the report on a lock test. Their times are relative to ``origin``.
+    """Choose up to ``most`` incidents to show in a lock test's report.
 
-    Failed checks from ``verdicts`` come first. Slow hand-overs of locks follow, taken from the statistics ``found``.
-    The slowest one is picked for each way in which a holder can lose a lock, such as a release or a kill.
+    Failed checks from ``verdicts`` come first. Next come the longest gaps between lock holders, one
+    per cause, such as a crash.
+
+    ``found`` holds the test's statistics. Times are relative to ``origin``.
     """
     chosen: list[Moment] = []
     for verdict in verdicts:

@@ -65,8 +65,8 @@ class RivalCounter(Workload):
             return
         self.member.write("own", key=KEY, id=id)
         self._count()
-        # Hold this third-party lock a little longer, to keep the benchmark fair. Our own library's lock is tested with
-        # more work between acquire and release.
+        # The test of holdfast's own lock makes one more write at this point. Pause instead, so that both libraries hold
+        # their locks about equally long.
         self.member.pause(WORK_S)
         told_at = lock.lost_at()
         self.member.write("lost", at=told_at, key=KEY, id=id, why="released" if told_at is None else "told")

@@ -86,14 +86,12 @@ def _remove(folder: Path, owner: int) -> None:
 
 class Unprivileged(ServerProcess):
     """The base class for test servers that refuse to run as root, such as PostgreSQL. If the tests run as root, it
-    starts the server as another user.
+    starts the server as the user "postgres".
     """
-
-    # That other user is "postgres". The attribute `home` is a working directory that this server's user owns. It is
-    # deleted at the end of the server's `with` block.
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
+        # A temporary working directory, owned by the user that runs the server process. `__exit__` deletes it.
         self.home = new_folder()
 
     def launch(self) -> None:

@@ -37,7 +37,7 @@ def excused(events: Iterable[Event]) -> list[Event]:
     flushes = [event for event in events if _is(event, "flush")]
     found = list(_in_epochs(events, flushes)) if flushes else events
     return by_time(
-        [*_run_out(events), *_evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
+        [*_unlogged_expiries(events), *_evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
     )
 
 
@@ -45,10 +45,11 @@ def _is(event: Event, kind: str) -> bool:
     return bool(event["what"] == "fault" and event["kind"] == kind)
 
 
-def _run_out(events: list[Event]) -> Iterator[Event]:
-    """Yield extra entries for a test's log, each recording that a lease expired.
+def _unlogged_expiries(events: list[Event]) -> Iterator[Event]:
+    """Yield a "lost" event for each lock holder that was killed after its lease expired, but
+    before it could log the expiry.
 
-    They are needed when the test killed a lock holder before it could log the expiry itself.
+    Otherwise a checker would think that the process held the lock until the kill.
     """
     holders, until = Holders(), dict[Name, float]()
     for event in events:
@@ -70,12 +71,11 @@ def surely_waited(
     ``before`` and ``after`` are snapshots of the queue around the removal. ``capacity`` is
     the lock's number of permits.
     """
-    # A lock request has to wait for the lock's current holders. If the lock is fair (FIFO), it also has to
-    # wait for all earlier requests.
+    # Find the requests that could have blocked `claim` both before and after its removal. In a FIFO lock, any earlier
+    # request can block. Otherwise only holders can.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
-    # The lock request `claim` must have been waiting if too few permits were free. For example, it needed 2 of a
-    # semaphore's 3 permits, but others had already taken 2.
+    # If the other requests left too few permits for `claim`, then it was certainly still waiting.
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
 
 
@@ -83,8 +83,8 @@ def _evictions(events: list[Event]) -> Iterator[Event]:
     """Yield a "lost" event for each holder that a fault-injection test evicted, that is, removed from
     the lock's queue by force.
     """
-    # Maps the id of each lock request to its logged acquisitions. Do not use the fencing token as the key, because a
-    # Redis quorum can revise a request's token.
+    # The "lock acquired" events, grouped by request id. A fencing token would be a bad key: with several Redis servers,
+    # a request's token can change.
     owns: dict[Name, list[Event]] = {}
     ends: dict[Name, float] = {}
     ttl_s = math.inf
@@ -166,8 +166,8 @@ def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
             if first == last:
                 yield {**event, "key": f"{key} ({first})"}
             else:
-                # This operation overlapped with a deliberate wipe of the database. It may have acted on the old data or
-                # on the new data, so list it under both.
+                # The database was wiped while this call was running. The call may have used the old data or the new, so
+                # yield one copy of it for each case.
                 overlap.add(event["id"])
                 for number in range(first, last + 1):
                     yield {**event, "key": f"{key} ({number})", "id": f"{event['id']} ({number})"}

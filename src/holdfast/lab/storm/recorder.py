@@ -130,8 +130,8 @@ class Recorder:
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # The test's checks expect to find a request in the event log before each acquisition of a lock. The lock of
-            # a partition is assigned rather than requested, so log a request for it now.
+            # The lock was granted without a logged request, as happens when work is assigned automatically. Log one
+            # now, because the checkers expect a request before every grant.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state

@@ -164,10 +164,11 @@ class NodeList:
             self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Return the parsed contents of a configuration file: the servers in this list, plus the settings ``options``.
+        """Finish reading a file that lists servers. Return those servers together with the
+        file's settings, ``options``.
 
-        Raise `Misuse` if the list is empty, with ``at`` as the error's position in the file. Also raise it if the
-        file's "weight" field is filled in for some servers but blank for others.
+        Raise `Misuse` if only some servers have a weight. Also raise it if there are no servers,
+        citing the file position ``at``.
         """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")

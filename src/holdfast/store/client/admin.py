@@ -78,19 +78,16 @@ class StoreAdmin:
         partitions: int = PARTITIONS,
         adopt: bool = False,
     ) -> StoreAdmin:
-        """Create a key-value store that keeps its data on the servers ``nodes``. The list of those servers is saved
-        separately, on the lock server that ``client`` is connected to.
+        """Create a key-value store that keeps its data on the servers ``nodes``.
 
-        All ``nodes`` must answer, and none may belong to another store. If the creation fails, you can try again, with
-        the same servers or with others.
+        All of them must answer, and none may belong to another store. If the creation fails, you can try again, with
+        the same servers or others.
 
-        To register an existing store and keep its data, pass the keyword argument ``adopt=True``. The server
-        names and the settings, such as ``replicas`` and ``partitions``, must be the same as before. This is
-        useful if the list of servers:
+        The store's configuration is saved on the lock server that ``client`` is connected to.
 
-        - was lost,
-        - should move to another lock server, or
-        - has been hard-coded in programs until now.
+        With ``adopt=True``, save the configuration of an existing store instead, and keep its data. Give the same
+        server names and settings as before. Use this to restore a lost configuration, move it to another lock server,
+        or replace a hard-coded server list.
         """
         map = StoreMap(name, secrets.token_hex(8), servers_of(nodes), replicas, write, read, partitions)
         admin = cls(client, name)
@@ -231,14 +228,13 @@ class StoreAdmin:
     def wait(
         self, timeout_s: float | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
     ) -> bool:
-        """Wait until every server of the key-value store is up and has all its data. Return False if
+        """Repair the key-value store until every server is up and has all its data. Return False if
         ``timeout_s`` seconds pass first.
 
         Call this between the steps of a rolling restart. Once it returns True, any one server can safely be stopped.
-        While waiting, it copies missing data to the servers.
 
-        The callback ``told`` reports progress while any server is not ready. It receives a dict of
-        ``{server name: why it is not ready}``, once at the start and again after each change.
+        While any server is not ready, ``told`` is called with ``{server name: reason}``, at the
+        start and after each change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:

@@ -53,9 +53,9 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     if replace(found, in_cell=False).is_static and found.store != _static_id(map):
         raise Misuse(
-            "cannot adopt the existing store, because it was created with different settings. Pass `holdfast "
-            "store create --adopt` the original node names, weights, zones, replicas, quorum sizes and "
-            "partitions. For a store made by ShardedStore.cache, try --replicas 2 --write 1 --read 1"
+            "the existing store was created with different settings: run `holdfast store create --adopt` "
+            "again with its original node names, weights, zones, replicas, quorum sizes and partitions (a "
+            "cache usually has --replicas 2 --write 1 --read 1)"
         )
     for name, marker in markers.items():
         if not marker.belongs_to(name):

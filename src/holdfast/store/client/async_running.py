@@ -151,10 +151,10 @@ class AsyncRunningStore(StoreClientState):
         await self.link.close()
 
     def forget(self) -> None:
-        """Cancel this object's background tasks. This is called when a `ShardedStore` is garbage-collected
-        without having been closed, or is closed from another event loop.
+        """Cancel the background tasks of a key-value store client that cannot be closed
+        normally. Any thread may call this.
 
-        It can be called from any thread.
+        It is used when the client is garbage-collected while still open, or is closed from another event loop.
         """
         self._maintainer.closing = True
         if not self._loop.is_closed():

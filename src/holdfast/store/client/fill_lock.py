@@ -43,10 +43,11 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return the timeout in seconds, at most ``wait_s``, for trying to take a lock that prevents cache stampedes.
+    """Return how many seconds to wait for the lock that guards computing a missing cache
+    value. The limit is ``wait_s``.
 
-    While the lock server is down, return None, meaning "skip the lock". Now and then return 0 instead, to test
-    whether the server is back.
+    While the lock server is down, return None: do without the lock. Now and then return 0 instead: try the lock once,
+    in case the server is back.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:
@@ -81,8 +82,8 @@ class _Wait:
         """
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # Acquiring the same lock twice fails at once, without waiting for the timeout. The last attempt failed that
-            # quickly, so the caller must already hold this lock.
+            # The attempt to get the lock failed long before its timeout. That happens when the caller already holds the
+            # lock. Stop waiting, since the caller would be waiting for itself.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):

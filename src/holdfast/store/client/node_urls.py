@@ -21,10 +21,10 @@ from .running import RunningStore
 
 
 class CheckedServer(NamedTuple):
-    """What was found by trying out a new URL for a server of the key-value store, before saving that URL.
+    """The result of testing a new URL for a server of the key-value store.
 
-    ``marker`` is the metadata that the server keeps about itself. ``moved`` is True if the new URL has a different
-    host, port or file path. ``restarted`` is True if the server has restarted since writing its metadata.
+    ``marker`` is the status record read from that server. ``moved`` says whether the host, port or file path differs
+    from the old URL's. ``restarted`` says whether the server has restarted since it wrote that record.
     """
 
     marker: NodeMarker
@@ -72,8 +72,8 @@ async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[st
     # Tell every server that the configuration has a new version, so that it can alert clients that use the old one. An
     # empty write does this, because every write carries the version in `map.origin`.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # An operator may have moved a Redis server by copying its data to a new machine. Writes made after that copy are
-    # missing there. So make each moved server catch up from the other replicas.
+    # A server at a new address may be a copy of the old one, without the latest writes. Mark it as out of
+    # date, so that it gets repaired.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)

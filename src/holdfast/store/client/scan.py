@@ -76,8 +76,8 @@ class KeyScan:
         # (groups of keys) to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        # Keys that this scan has already dealt with. It skips them when it finds them again on another replica, to
-        # avoid listing a key twice.
+        # Listing all keys visits several replicas of each key. The keys in this set are skipped from now on, so
+        # that none is listed twice.
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -190,10 +190,10 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look ahead for duplicates during a scan that visits several servers in turn.
+        """Look up the keys in ``found`` on the servers that this key listing has yet to visit. This helps
+        to list each key only once.
 
-        ``found`` has the keys just read from the current server. Ask the servers still to come for the same keys, and
-        return their records, without the values.
+        Return a dict from each key to its metadata on each of those servers.
         """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:

@@ -72,8 +72,8 @@ class ValueCache:
         # A key normally has just one set of replicas. While the store is being rebalanced, it may have a second set,
         # which ends up in `others`.
         (names, *others) = map.sets(map.partition(key))
-        # Caching a value is safe only if this client will be notified when it changes. That is not guaranteed during
-        # rebalancing, or if the client is subscribed to too few of the key's replicas.
+        # Do not cache the key if it could be written without this client being notified. That can happen during
+        # rebalancing, or if the replicas that do not notify us are enough for a write quorum.
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
         ticket = object()

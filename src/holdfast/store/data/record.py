@@ -84,10 +84,10 @@ def client_writer(random: float) -> int:
 
 
 def copy_writer(random: float) -> int:
-    """Return a low tie-breaking number for a write that imports data, for example from a backup.
-    ``random`` is a number from 0 to 1.
+    """Return a writer ID for copying data into the store, for example from a backup. ``random``,
+    from 0 to 1, selects the ID.
 
-    Ordinary writes get higher numbers, so they win if they change the same key at the same time.
+    These IDs are lower than those of ordinary clients. If two writes of a key tie, the copy therefore loses.
     """
     return int(random * COPY_WRITERS)
 

@@ -84,8 +84,8 @@ class WriteReply(NamedTuple):
     # - `NEWER`: success, as if the value had been stored and then overwritten. A later write arrived first.
     # - `FENCED`: failure. A client has set a minimum version for the key, and this write is below it.
     outcomes: Sequence[str]
-    # For each key that the client tried to write, None if the value was stored. Otherwise the key's highest version on
-    # this server, so that the client can retry with a higher one.
+    # This has one entry per key: None if the value was stored, or else the highest version that the server has for the
+    # key. A retry must exceed that version.
     highest: Sequence[WriteStamp | None]
 
 
@@ -393,10 +393,10 @@ class Round(NamedTuple):
 
 
 class FetchNewMap(NamedTuple):
-    """A message from the store's protocol code to its networking code, meaning "reload the list of servers". ``epoch``
-    is the newer version of that list that a server has reported.
+    """An instruction for a client of the key-value store to reload its list of servers, because a newer
+    version, ``epoch``, exists.
 
-    The answer is the new list, or the old one if loading fails.
+    A read or write operation yields this object. It is resumed with the new list, or with the old one if loading fails.
     """
 
     epoch: int

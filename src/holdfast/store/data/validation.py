@@ -207,8 +207,8 @@ def check_fill_options(lock: object, client_type: type, wait_s: float) -> None:
     """
     if lock is not None and not isinstance(lock, client_type):
         raise Misuse(
-            f"lock= must be a client from holdfast.connect, not {shown(lock)}: the store uses that client to "
-            "acquire locks (an asyncio store needs one from aio.connect)"
+            f"lock= takes the client that will acquire the lock, not {shown(lock)}: pass a client from "
+            "holdfast.connect, or from aio.connect if you use asyncio"
         )
     if not isinstance(wait_s, int | float) or not wait_s >= 0:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"wait_s must be a number of seconds, 0 or more, not {shown(wait_s)}")

@@ -116,13 +116,11 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Process all records on one server in batches, for example to copy them to other replicas.
+    """Run the operation ``page(cursor)`` for each page of a server's records, for example to
+    copy them to other replicas.
 
-    ``page(cursor)`` builds the requests for one batch, and the client ``access`` sends them.
-    ``counts`` collects statistics.
-
-    Two keyword arguments are required. ``between`` is a callback to await after each batch. ``effort`` limits the load:
-    0.25 means sleeping for 75% of the time.
+    ``access`` executes the operations, and ``counts`` adds up their statistics. ``between`` is awaited after each page.
+    ``effort`` is the fraction of time spent working rather than sleeping.
     """
     cursor = 0
     while True:

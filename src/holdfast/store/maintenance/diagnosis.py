@@ -185,13 +185,13 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         markers = {name: marker for name, marker in markers.items() if name not in evicting}
         unusable |= evicting
     if map.is_static and not markers and not served:
-        # A server without any data may be unused, or may just have lost its data in a restart. Work out how many more
-        # milliseconds to wait before assuming that the servers are unused.
+        # Empty servers may be new, or may have just lost their data in a crash. Wait `young` more milliseconds before
+        # treating them as new, so that running clients can notice a loss.
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # Some server is down, misconfigured or freshly restarted. That may point to a wrong address or to lost
-            # data. So do not initialize the empty servers (`blank`) yet. Once initialized, a server would refuse
-            # clients that come with a corrected list of servers.
+            # Do not create a new store on the empty servers yet: some server is down, misconfigured or just
+            # restarted. An address may be wrong, or data may have been lost. Once the store exists, its list of
+            # servers is hard to correct.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -220,10 +220,10 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Yield a repair task for each server that reports being up to date, although a write to it has failed.
+    """Yield a repair task for each replica that believes it is up to date, but has missed a write.
 
-    ``markers`` has the servers' reports. ``replies`` shows writes failing now, and ``history`` shows earlier failures.
-    ``ages`` has the milliseconds since each server was last in sync.
+    The arguments describe each replica: its health check (``replies``), its stored status (``markers``), the
+    milliseconds since it was last in sync (``ages``), and its earlier failed writes (``history``).
     """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
@@ -279,11 +279,10 @@ def counts(marker: NodeMarker | None) -> bool:
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose which of the replicas ``names`` to read, so that together they have every acknowledged write. For example,
-    if writes go to 2 of 3 replicas, any 2 will do.
+    """Choose the servers from which to copy data to the server ``name``. The candidates are the replicas ``names``.
 
-    Never choose ``name``, the server that will receive the data. Return None if ``markers``
-    shows too few healthy replicas.
+    Together they must have every acknowledged write. For example, if writes go to 2 of 3 replicas, any 2 will do.
+    Return None if too few are healthy, according to their status records, ``markers``.
     """
     # Keep only the replicas that count towards a quorum: those that are up and have not lost their data.
     others = [other for other in names if other != name and counts(markers.get(other))]

@@ -55,13 +55,13 @@ NO_HISTORY = NodeHistory({}, (), {})
 
 
 def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: NodeHistory) -> list[str]:
-    """Return the names of the servers that report being brand-new, although this client has seen them in use. They
-    must have lost their data.
+    """Return the names of the key-value store's servers that lost their data and were then mistaken for new servers.
 
-    ``markers`` has the servers' current reports, and ``history`` has what this client saw earlier.
+    Such a server is marked as new in ``markers``, the current status records. But ``history`` shows
+    that it was in use before.
     """
-    # Clients with a hard-coded server list (`is_static`) automatically create a new store on empty servers. That can
-    # hide a data loss. Check for such a loss only if the store promises to keep its data (`strict`).
+    # With a hard-coded server list (`is_static`), clients set up empty servers automatically, so a wiped server can
+    # pass for a new one. That matters only if the data must not be lost (`strict`).
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -82,10 +82,10 @@ def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many milliseconds to wait before creating a new store on empty servers. ``replies`` has their uptimes,
-    which must first reach `FOUNDING_MS`.
+    """Return how many more milliseconds to wait before treating empty servers as new. ``replies`` has their uptimes,
+    which must reach `FOUNDING_MS`.
 
-    A server that has just started may be empty because it crashed. Creating a store at once could hide that data loss.
+    The servers may have just lost their data in a crash. The wait gives clients that were using them time to notice.
     """
     if not (map.is_static and map.strict):
         return 0
@@ -94,12 +94,10 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Return the likely reason why a server of the key-value store is empty: `NEW` (never used) or `RETURNED`
-    (came back without its data).
+    """Return the label for an empty server that joins the replicated store: `RETURNED` if it counts as having
+    lost its data, or else `NEW`.
 
-    Assume that data was lost if ``served`` is True, meaning that the store has been in use before. ``map`` is
-    the store's configuration.
+    ``served`` says whether the store has been in use before. ``map`` is the store's configuration.
     """
-    # If a store has been used before, an empty server has presumably lost its data. With `strict` off, the store is
-    # only a cache and can ignore that loss.
+    # A cache (`strict` is off) is allowed to lose data, so its empty servers always count as `NEW`.
     return RETURNED if served and map.strict else NEW

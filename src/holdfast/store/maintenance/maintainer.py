@@ -103,8 +103,8 @@ class StoreMaintainer:
         as copying data, is left to background maintenance.
         """
         await self.round()
-        # Servers that have only just started may be empty because they crashed. Creating a new store on them would hide
-        # that data loss. So wait a few seconds, in case a client that used them earlier marks them as wiped.
+        # Wait a few seconds before creating a store on servers that have just started, since they may have lost an old
+        # store in a crash. That gives clients of the old store time to notice and record the loss.
         until = self._access.now() + 2 * SETTLE_S
         while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
             await self._access.sleep(self.diagnosis.young_ms / 1000)
@@ -203,8 +203,8 @@ class StoreMaintainer:
                 # The Redis server `name` may silently evict keys when its memory is full, so move it to the
                 # back of the order for reads.
                 health.set_aside(name, 3 * PROBE_S)
-                # `_may_create_store` is False only in admin tools. Those tools print their own warning that Redis may
-                # evict keys, so do not log a second one.
+                # Warn about key eviction, except in admin tools, which print a warning of their own. Only those tools
+                # have `_may_create_store` set to False.
                 if self._may_create_store:
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
@@ -255,8 +255,8 @@ class StoreMaintainer:
                 need.detail,
             )
         elif need.what == FOUND:
-            # Start a new store on empty servers. Remember them as used before they accept any write. Otherwise a server
-            # could accept a write, lose it in a crash, and still pass for unused.
+            # The client remembers which servers have been in use, in order to detect data loss later. Add these servers
+            # before they accept their first write, or the loss of that write could go unnoticed.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -264,8 +264,8 @@ class StoreMaintainer:
         elif need.what == FORGOT:
             await begin_again(access, map, name, incarnation, RETURNED)
             log.warning(
-                "store %s: node %s lost its data, but a client mistook it for a new node; this is now "
-                "corrected, and its data will be copied back from the other nodes automatically",
+                "store %s: node %s is not new, as was first assumed, but has lost its data; the data will be "
+                "copied back from the other nodes automatically",
                 store,
                 name,
             )
@@ -309,8 +309,7 @@ class StoreMaintainer:
         """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # Other servers save the writes that the server `name` misses, but only on a best-effort basis. So besides
-            # replaying those writes, flag `name` for a full repair.
+            # The saved writes may be incomplete, so also mark this replica as needing a full repair.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
@@ -339,10 +338,10 @@ class StoreMaintainer:
         copy, its ID changes, and it stays out of service.
         """
         access, map, before = self._access, self._access.map, self.diagnosis
-        # A server that did not answer the last health check has no entry in `ages`. The default of 0 skips that server.
+        # A client that is restoring a server's data keeps resetting that server's age to 0. So a low age suggests that
+        # another client is already restoring this server.
         if before.ages.get(name, 0) <= CLAIMED_MS:
-            # A client sends heartbeats while it copies data to an empty server. The last heartbeat is recent, so leave
-            # the job to the client that sent it.
+            # An unreachable server has no known age, and is not restored now either.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:
@@ -367,8 +366,8 @@ class StoreMaintainer:
             or access.map.origin != map.origin
         ):
             raise Unavailable(
-                f"copying data to node {name} will be repeated automatically: during the copy, another node "
-                "lost its data or the store's nodes were changed"
+                f"copying data to node {name} has to start over, because another node lost its data or the "
+                "store's node list changed during the copy. It will be retried automatically"
             )
         # The copied data is only as fresh as the stalest replica that it came from. So the restored server inherits
         # that replica's age, the time since it was last up to date.
@@ -430,8 +429,8 @@ class StoreMaintainer:
                 claimed_at = self._access.now()
                 if not await renew_claim():
                     raise Unavailable(
-                        "the node that was being refilled from the other nodes lost its data again, so the "
-                        "refill has to start over"
+                        "restoring a node's data from the other nodes has to start over, because the node "
+                        "was wiped partway through"
                     )
 
         await all_pages(self._access, page, self.counts, effort=self._effort, between=between)

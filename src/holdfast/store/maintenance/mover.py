@@ -165,8 +165,8 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # A server that has the new configuration rejects clients that still use the old one. Enough servers must do so
-        # to deny those clients a quorum. With 3 replicas and a quorum of 2, `needed` is 2.
+        # To lock out clients with an outdated server list, leave them too few replicas for a quorum. For example, with
+        # 3 replicas and a quorum of 2, at least 2 replicas must learn of the new list.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -233,13 +233,13 @@ class DataMover:
         """Delete the leftover copies of keys from the servers that no longer own them, as the
         last step of a rebalancing.
         """
-        # Skipping an unreachable server is safe, because a later rebalancing deletes that server's leftover keys
-        # before moving data to it.
         await self._tell_epoch(map, before.servers)
         for name in before.servers:
             try:
                 await self._pages(partial(drop_page, map, name, partial(_keeps, map, name)))
             except TROUBLE as trouble:
+                # It is safe to leave the old keys on this server. Any later rebalancing deletes them before it moves
+                # data there.
                 log.info(
                     "store %s: node %s could not drop data that has moved to other nodes: %s", map.name, name, trouble
                 )
@@ -254,8 +254,8 @@ class DataMover:
 
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
-        # Leave out servers that have not received the latest configuration version (`epoch`). They cannot tell that a
-        # client is outdated, so they may still accept its writes. Data copied from them now would lack those writes.
+        # Rebalancing must copy data only from servers that know the current version (`epoch`) of the server list. The
+        # others still accept writes from outdated clients, and the copy would miss those writes.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
@@ -285,11 +285,10 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Return a `CopyJob`, a plan for rebalancing. It lists the source and target servers for
-    each partition in ``pending``.
+    """Plan a rebalancing of the store: choose which servers to copy from and to, for each group of keys in ``pending``.
 
-    ``map`` has each partition's old and new servers. ``markers`` shows which servers are healthy. ``random`` is used
-    later, to break ties between concurrent writes.
+    ``map`` lists the old and the new servers, and ``markers`` has their health. ``random`` is only passed on
+    to the returned `CopyJob`.
     """
     # If too few of a partition's servers are available, it is left out of this copy plan, and has to move later.
     sources: dict[int, Sequence[str]] = {}
@@ -301,7 +300,6 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # Rebalancing normally copies a shard of the data only to the servers that do not have it yet (`joining`).
         if not set(joining) <= set(able):
             # A server that should receive this partition is unavailable. The data must still reach a write quorum, so
             # copy it to every available replica (`able`). If those are too few, skip the partition for now.

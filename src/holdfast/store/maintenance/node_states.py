@@ -92,14 +92,12 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Put servers that have lost their data back into service as they are, and return their names. Acknowledged
+    """Put a store's empty servers into service without restoring their data, and return their names. Acknowledged
     writes may be lost for good.
 
-    ``access`` is the connection to the replicated store. ``began_as`` says why the servers are empty. Pass `NEW`
-    if they never had any data.
+    ``began_as`` records why they are empty: `RETURNED` means wiped, and `NEW` means never used. Never label a wiped
+    server `NEW`, or clients that remember it will stop using it.
     """
-    # Do not pass `began_as=NEW` for a Redis server that once held data. Clients that remember using the server would
-    # know that it cannot be new, and would take it out of service.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
         # A server without metadata (`marker`) has not joined the replicated store yet. Add it now, because the

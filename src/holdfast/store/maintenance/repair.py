@@ -182,8 +182,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # The value has changed since this copy was planned. Its version is also below `fence`, the lowest
-                # version that the servers accept. So do not send it, and report the key as refused.
+                # A client has overwritten this key during the repair. The replicas would reject a copy, because its
+                # version is below their minimum, `fence`. Leave the key for the caller to repair.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:

@@ -76,5 +76,5 @@ def checked(name: str, answer: Any) -> Sequence[Any]:
             )
         if reply.why == UNKNOWN_NODE:
             raise Unavailable(f"node {name} lost its data")
-        raise Misuse(f"the store's request was refused, because node {name} {belongs_elsewhere(reply.said)}")
+        raise Misuse(f"a request was refused, because node {name} {belongs_elsewhere(reply.said)}")
     return answer  # type: ignore[no-any-return]

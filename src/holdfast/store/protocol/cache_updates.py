@@ -74,8 +74,8 @@ def update(
             # Every update of a key goes through its primary replica, `first`. Another replica has a newer value, so
             # bring the primary up to date before applying the update.
             if newest.stamp < present.fence:
-                # For each key, a server refuses writes below a minimum version, called the `fence`. The record `newest`
-                # would be refused, so give it a higher version before writing it.
+                # The primary rejects any write with a version below its `fence`. So resend the same value
+                # under a new, higher version.
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
         else:
@@ -201,8 +201,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # This method runs again if the list of servers (`map`) changes during a write. The key may now belong to a
-        # different server, so treat the write as rejected instead of sending it to the same server again.
+        # If the list of servers has changed since this write began, the target server may no longer own the key. Fail
+        # the write in that case, by setting `accepted` to False.
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
@@ -236,10 +236,9 @@ class _CopyPoll(WritePoll):
     The primary has already stored the value, and counts towards the quorum.
     """
 
-    # `first` names the key's primary replica. With a write quorum of 1, the write waits for no other replica.
-
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:
         super().__init__([(key, record)])
+        # The name of the primary replica, which has already stored the record.
         self._accepted_by = first
 
     def begin(self, map: StoreMap) -> None:

@@ -52,8 +52,8 @@ class ConditionalWrite:
         self.token = token
         self.expects = expects
         self.conflict = False
-        # Each attempt at this write uses a new version number. A failed attempt may still take effect, so its number is
-        # kept here. A retry can then recognize its own value.
+        # The version numbers of earlier attempts at this write that may have taken effect. If a retry finds the key at
+        # one of these versions, the write has already succeeded.
         self._tried: list[WriteStamp] = []
 
     @property
@@ -74,11 +74,12 @@ class ConditionalWrite:
             self._tried.append(stamp)
 
     def may_replace(self, newest: Record) -> bool:
-        """Return whether this compare-and-set should go ahead, given the key's current record ``newest``. If the
-        comparison fails, also set ``self.conflict``.
+        """Return whether this compare-and-set still has to write its value, given the key's current record ``newest``.
 
-        On a retry, return False if an earlier try turns out to have worked. Raise `OutcomeUnknown`
-        if it is impossible to tell.
+        It does not if the comparison fails, which also sets ``self.conflict``. Nor does it if an earlier attempt has
+        already written the value.
+
+        Raise `OutcomeUnknown` if an earlier attempt's outcome cannot be determined.
         """
         if newest.stamp in self._tried:
             return False

@@ -49,13 +49,11 @@ class CopyRules(NamedTuple):
 def copy_in(
     run: OperationRun, copies: Sequence[tuple[RecordKey, bytes | None, int]], rules: CopyRules
 ) -> Operation[list[str]]:
-    """Import ``(key, value, expires_ms)`` tuples into a key-value store, for example from a backup. Return an outcome
+    """Import ``(key, value, expires_ms)`` tuples into the store, for example from a backup. Return an outcome
     for each, such as `WRITTEN`.
 
-    Keys that applications have written or deleted are left alone, unless the import options ``rules`` allow overwriting
-    them. ``run`` is the helper that sends the requests.
-
-    A value of None asks to delete the key. The key is deleted only if its current value came from an earlier import.
+    Keys that an application has written or deleted are skipped, unless ``rules`` allows overwriting them. A value of
+    None deletes a previously imported key.
     """
     found = yield from run.read([key for key, _, _ in copies])
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())

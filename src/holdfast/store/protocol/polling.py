@@ -137,8 +137,8 @@ class PollingContext:
 
         A Paxos round writes such a copy to make all replicas of a key agree on its current value.
         """
-        # Rewriting a deleted key counts as deleting it again now. Servers keep its tombstone for a fixed period after
-        # `expires_ms`, so that period starts over.
+        # A record without a value is a tombstone, and its `expires_ms` is the time of deletion. Reset that time, so
+        # that servers keep the new tombstone for the full retention period.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -230,10 +230,10 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Avoid a long wait for replicas of ``keys`` that are known to be down, by shortening the current operation's
-        timeout. This applies only with the option ``fail_fast``.
+        """Fail fast if replicas of ``keys`` are known to be down. This applies only with the option ``fail_fast``.
 
-        Raise `Unavailable` at once if fewer than ``needed`` replicas are up and a recent retry has failed.
+        Shorten the timeout of this read or write. If fewer than ``needed`` replicas are up, and a request has just
+        failed for that reason, raise `Unavailable` instead.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
@@ -275,8 +275,8 @@ class OperationRun:
                 if context.map.is_static and context.map.epoch < poll.later_epoch:
                     raise Misuse(
                         f"the nodes of the store {map.name!r} were changed, so the node list passed to this "
-                        f"client is out of date; use ShardedStore(holdfast.connect(URL), name={map.name!r}) "
-                        "instead, which loads the current list from the engine at URL"
+                        "client is out of date. To load the current list automatically, use "
+                        f"ShardedStore(holdfast.connect(URL), name={map.name!r})"
                     )
                 poll.known_epoch, poll.later_epoch = poll.later_epoch, 0
             if tries or not health.may_retry():

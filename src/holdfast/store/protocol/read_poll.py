@@ -153,7 +153,8 @@ class QuorumPoll:
         """
         if state == EMPTY:
             self.troubles[name] = ForgotData(
-                f"node {name} was restarted, lost its data or is new, and the other nodes have not filled it yet"
+                f"node {name} is still waiting for a copy of the data from the other nodes (it was restarted, "
+                "lost its data or is new)"
             )
         return state != EMPTY
 
@@ -254,11 +255,12 @@ class ReadPoll(QuorumPoll):
         ``marker`` is the status that the server has just reported, including its ID. A wiped server claims to be new,
         and has a different ID from the one that this client remembers.
         """
-        # Two signs together show that a server was wiped: its ID (`incarnation`) has changed, and it reports itself as
-        # `NEW`. If either sign is missing, trust the server's reply.
+        # Trust the server if its ID (`incarnation`) is unchanged. Also trust it if it is not labelled `NEW`, because
+        # any data loss has then already been detected.
         if self._incarnations.get(name, marker.incarnation) == marker.incarnation or marker.began_as != NEW:
             return True
-        # A server that seems wiped does not count towards a quorum until a background health check has examined it.
+        # Leave this server out of the quorum, since it may have lost writes. Background maintenance will check
+        # whether it needs restoring.
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
         return False
 
@@ -278,14 +280,14 @@ class ReadPoll(QuorumPoll):
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # If `strict` is off, the latest value may exist only on the replicas that did not answer this read.
-        # So give them one more try.
+        # If read and write quorums need not overlap (not `strict`), a replica that did not answer may hold the only
+        # copy of the latest value. Give such replicas one more try.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date replicas have answered, so also use replies that may be stale. If read and write
-            # quorums overlap, the read still finds the latest value, because these replicas have every write that
-            # they acknowledged. If the quorums do not overlap, the user has chosen to accept stale reads.
+            # Too few up-to-date replicas have answered, so complete the read quorum with lagging ones. With
+            # overlapping quorums, at least one reply still has the latest value. Without them, the user has
+            # chosen to accept stale reads.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()
@@ -307,7 +309,7 @@ class ReadPoll(QuorumPoll):
 
 def _refused(name: str, refusal: Any) -> Exception:
     if isinstance(refusal, NodeRefusal) and refusal.why == FOREIGN:
-        return Misuse(f"the store's request was refused, because node {name} {markers.belongs_elsewhere(refusal.said)}")
+        return Misuse(f"a request was refused, because node {name} {markers.belongs_elsewhere(refusal.said)}")
     return ForgotData(
         f"node {name} cannot be used until it joins or rejoins the store (it is new, was restarted, or lost its data)"
     )

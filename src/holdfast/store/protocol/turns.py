@@ -45,10 +45,9 @@ class Turn(NamedTuple):
 
 
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
-    """Wait until it is this client's turn to update ``key``. Clients avoid write conflicts by queuing
-    on one of the key's servers.
+    """Wait in line behind other clients that are updating ``key``, to avoid write conflicts.
 
-    The argument ``run`` represents the update in progress. Raise `Unavailable` if that update times out while waiting.
+    Raise `Unavailable` if the deadline of the operation ``run`` passes first.
     """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]

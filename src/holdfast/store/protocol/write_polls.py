@@ -160,10 +160,9 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # Some replicas have been refusing writes, for example for lack of memory. They still get the request,
-            # because a full server accepts deletions. In case they refuse again, save a copy of this write on another
-            # server (hinted handoff). Adding them to `away` arranges that.
+            # Replicas that have been refusing writes are still tried, since even a full server accepts deletions.
             for name in health.refusing.intersection(self._sent):
+                # This replica may refuse the writes again, so have another server keep a copy for later delivery.
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
         for name, indexes in self._sent.items():
@@ -176,10 +175,9 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Make sure that no write misses its quorum just because it skips replicas that seem to be down.
+        """Send a write even to replicas that seem to be down, if it needs them for a quorum.
 
-        ``away`` maps each such replica to the writes that would skip it. If a write needs those replicas, move it from
-        ``away`` to the outgoing writes, ``self._sent``.
+        ``away`` has the unsent writes for each such replica. Those that must be sent are moved to ``self._sent``.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -199,9 +197,9 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # Clients avoid reading from a replica while hinted-handoff writes are waiting for it. If
-            # `strict` is off, they depend on that to avoid stale reads. So if no spare server can hold this
-            # write, let another replica hold it.
+            # Clients learn that a replica is stale from the writes that other servers hold for it. A store
+            # without overlapping quorums (not `strict`) relies on that. So if there is no spare server, let
+            # another replica hold the write.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -252,9 +250,6 @@ class FencePoll(QuorumPoll):
     reject, from now on, any write with a version below ``fence``.
     """
 
-    # This Paxos prepare request succeeds once a write quorum of replicas has agreed. The attribute `promised` maps each
-    # of those replicas to its current record of the key.
-
     def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
         super().__init__()
         self._key, self._fence = key, fence
@@ -262,6 +257,7 @@ class FencePoll(QuorumPoll):
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self.votes = VoteCount(map.sets(self._key.partition), map.write)
+        # The current record on each replica that has accepted this Paxos prepare request. A write quorum must accept.
         self.promised: dict[str, Record] = {}
 
     def requests(self, health: NodeHealth) -> NodeRequests:
@@ -280,9 +276,8 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """The newest value that a key's replicas have, as a `Record`, and whether they all agree on it.
-
-        Only replicas that accepted this request are considered.
+        """The newest record in the replies to this Paxos prepare request, and whether all those replies had the same
+        version. Refusals are ignored.
         """
         newest = max(self.promised.values(), key=lambda record: record.stamp)
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())

@@ -157,7 +157,9 @@ class AsyncStoreLink:
             raise
         connection = redis.get(node)
         if connection is None:
-            progress.received(node, Unavailable(f"node {node}: {error or 'its connection was lost at once'}"))
+            progress.received(
+                node, Unavailable(f"node {node}: {error or 'the connection broke just after it was opened'}")
+            )
         elif node in progress.pending:
             self._send_to(progress, node, connection, requests)
 

@@ -149,8 +149,8 @@ class RoundProgress:
             return True
         if self._must_send and now < self._connect_until:
             return False
-        # A caller may send zero requests, just to pause until the deadline. Requiring at least one answer keeps such a
-        # pause from ending at once.
+        # Callers sleep by waiting on an empty list of requests until it times out. The check `bool(self.answers)` keeps
+        # that sleep from ending at once.
         all_answered = not self.pending and self._hedge is None and bool(self.answers)
         return self._round.enough(self.answers) or all_answered
 

@@ -59,8 +59,8 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    # A client must `open` a stored value before writing it, and only the latest `open` stays valid. So the server must
-    # reject a delayed duplicate of the first one.
+    # Repeat the earlier `open` call, as if the network had delivered a duplicate late. The server must reject it,
+    # because a newer `open` call has been made since.
     assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 
@@ -115,7 +115,8 @@ def test_entries_are_read_with_the_value_or_without(seat: Seat) -> None:
 
 @pytest.mark.parametrize("begins_with_value", [False, True])
 def test_no_entry_is_mistaken_for_the_value(seat: Seat, begins_with_value: bool) -> None:
-    # Engines store a cell's own fields under short names. Users may give their entries the same names.
+    # A stored value can have extra key-value entries attached. Try keys that could collide with the
+    # server's internal field names.
     keys = [*string.ascii_lowercase, "value", "version", "fence", "token"]
     version = seat.open("c", fence(5)).version
     if begins_with_value:

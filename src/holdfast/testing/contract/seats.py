@@ -184,16 +184,15 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the lock request ``id`` is granted. Return whether the server has also told the new
-        holder that others are waiting.
+        """Wait until the request ``id`` is granted the lock ``turnstile``. Return whether the server told this client
+        that others are waiting for the lock.
 
-        For most servers, look for a notification sent ahead of the grant. For ZooKeeper and etcd, renew the lease
-        and check the reply instead.
+        Most servers send a notification. ZooKeeper and etcd say so in the reply to a lease renewal.
         """
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:
             return self.renew(turnstile, id).wanted
-        # A client starts using the lock as soon as it is told of the grant (ADMITTED). So the notification that others
-        # are waiting (WANTED) must arrive first.
+        # A new holder must know from the start that others are waiting. So check that this notification (WANTED)
+        # arrived before the grant (ADMITTED).
         told = [signal.kind for signal in self.signals if signal.key == id]
         return WANTED in told[: told.index(ADMITTED)]

@@ -155,7 +155,9 @@ def converted(error: Exception, where: str, rights: str, writes: bool) -> Holdfa
         if code in THROTTLED or status == 429:
             return Throttled(text, 1.0 if code == "SlowDown" else 0.2)
         if code in REFUSED:
-            return Misuse(f"{text}; check the AWS credentials and permissions: holdfast needs {rights}")
+            return Misuse(
+                f"{text}; AWS refused the request, so check the credentials and permissions: holdfast needs {rights}"
+            )
         if code.startswith("ExpiredToken"):  # a retry may succeed once the application refreshes its credentials
             return Unavailable(text)
         if 400 <= status < 500:

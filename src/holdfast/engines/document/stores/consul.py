@@ -149,8 +149,8 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # `waits` is true if the request is a long poll. A long poll must not compete with short requests for pooled
-            # connections. So we pass `not waits`, which makes a busy pool open an extra connection for it.
+            # If all pooled connections are busy, a long poll opens an extra one instead of waiting for its turn. That
+            # leaves the pooled connections to short requests.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):

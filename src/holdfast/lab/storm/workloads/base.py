@@ -66,9 +66,9 @@ class Workload:
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether ``key`` names one of this test workload's locks, or a value that it stores on the server.
+        """Return whether ``key`` is the name of a lock or a server-side value that this workload uses.
 
-        The result is False for data in ordinary files. That data has no fencing, so it is checked separately.
+        Names of local files do not count, because files are checked separately.
         """
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 

@@ -90,7 +90,8 @@ class CellWorkload(Workload):
 
         The result goes into the test's event log.
         """
-        # The public API would reject an ended lease without asking the server, so use the low-level call.
+        # The aim is to test how the server treats an expired lease. The public API would never send one, so
+        # build the request by hand.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)
@@ -98,8 +99,7 @@ class CellWorkload(Workload):
             reply = drive(session.call(session.engine.open(NAME, fence)))
             if not reply.accepted:
                 raise StaleToken(
-                    "this process may no longer write the stored value, because a newer holder of the lock "
-                    "has taken over write access"
+                    "write access to the cell was refused, because a newer holder of its lock has taken over"
                 )
             done |= {"value": _text(reply.value), "version": reply.version}
 

@@ -37,9 +37,10 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Perform one step of a test of fencing tokens, such as incrementing a counter, while holding ``lease``.
+        """Update the workload's data once, for example by incrementing a counter. The caller
+        holds the lock, with ``lease``.
 
-        Subclasses must write to the server, which checks the tokens. For comparison, they must also write to a
-        plain file, which does not.
+        Subclasses must update two copies: one on the server, and one in a plain file. The file shows what goes
+        wrong without fencing tokens.
         """
         raise NotImplementedError
