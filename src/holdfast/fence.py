@@ -181,9 +181,10 @@ def _is_cross_slot(error: Exception) -> bool:
 
 @lru_cache(maxsize=1 << 10)
 def _fence_keys(key: str) -> tuple[str, str]:
-    """Return ``(name, fallback)``, two names for the Redis key that stores the fencing token of ``key``.
+    """Return the name of the Redis key that stores the fencing token of ``key``, and a fallback name for Redis Cluster.
 
-    Redis Cluster needs both keys in one hash slot. If ``name`` is in the right slot, ``fallback`` is ''.
+    A cluster needs the token in the same hash slot as ``key``, so it uses the fallback when the first name hashes
+    elsewhere. If the first name works everywhere, the fallback is ''.
     """
     # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash tag,
     # and put both keys into the same hash slot. A key that already has a hash tag just gets the suffix. Do not change

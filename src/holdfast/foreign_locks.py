@@ -65,7 +65,8 @@ class PlainLock:
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
         """Raise `LeaseLost` to report that a lock from another library was lost before this process released it."""
         raise LeaseLost(
-            f"Both(old, new) lost the lock 'old' (from {type(self.lock).__module__}) before its release"
+            f"the old lock in Both(old, new), a {type(self.lock).__module__} lock, was lost before this "
+            "process released it"
         ) from cause
 
 

@@ -24,12 +24,15 @@ def printable(text: str) -> str:
 def get_logger(name: str) -> logging.Logger:
     """Return a logger whose messages have one line each, and show no passwords of URLs."""
     logger = logging.getLogger(name)
-    logger.addFilter(_one_line)
+    logger.addFilter(_sanitize_record)
     return logger
 
 
-def _one_line(record: logging.LogRecord) -> bool:
-    """Replace control characters and passwords in the arguments of a log record. Return True, so that it is logged."""
+def _sanitize_record(record: logging.LogRecord) -> bool:
+    """Sanitize the arguments of a log record: hide passwords in URLs, and replace control characters with U+FFFD.
+
+    This is a logging filter. It always returns True, so no record is dropped.
+    """
     if isinstance(record.args, tuple):
         record.args = tuple(map(_safe, record.args))
     return True

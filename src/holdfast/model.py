@@ -189,9 +189,9 @@ class Fence(NamedTuple):
 
     turnstile: str  # the lock that the client holds, such as "lock:invoice"
     token: int
-    claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
-    # A counter that goes up each time the holder asks for write access, starting at 1. It breaks ties between equal
-    # fencing tokens: only the higher count may write.
+    claim: str  # the id of the request with which the client acquired the lock (`Claim.id`)
+    # One lock holder can create several write handles for the same data, all with the same fencing token. This is the
+    # handle's sequence number, starting at 1. Only the handle with the highest number may write.
     opening: int
 
 
@@ -209,7 +209,7 @@ class Change(NamedTuple):
 class CellReply(NamedTuple):
     """The server's reply when a client writes a lock-protected value, or requests write access to it."""
 
-    # False if the server refused, for example because a newer lock holder has taken over the stored value.
+    # False if the server refused, for example because a later holder of the lock now has write access.
     accepted: bool
     version: int = 0
     token: int = 0
@@ -219,7 +219,7 @@ class CellReply(NamedTuple):
     # True if the server refused write access because the client holds the wrong lock. Each stored
     # value belongs to one lock.
     foreign: bool = False
-    # If the client holds the wrong lock, this names the right one, such as "lock:invoice".
+    # If `foreign` is True, this names the lock that a client must hold to write the value, such as "lock:invoice".
     turnstile: str = ""
     # True if a replicated write was rejected overall, but some replicas may have stored it.
     # Later reads may then return it.

@@ -85,7 +85,7 @@ class Runtime(Protocol):
         ...
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        """Send several requests to the engine at once. Return a reply or an exception for each of them."""
+        """Send several requests to the lock server at once. Return a reply or an exception for each of them."""
         ...
 
     def mailbox(self) -> Mailbox:
@@ -110,7 +110,7 @@ class Runtime(Protocol):
         """
 
     async def unwatch(self, turnstile: Turnstile) -> None:
-        """Unsubscribe from the engine's notifications about the lock ``turnstile``."""
+        """Stop receiving the server's notifications about a lock. ``turnstile`` identifies the lock."""
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         """Run ``cleanup`` to completion, even if the caller is interrupted or cancelled meanwhile.

@@ -174,8 +174,8 @@ def _undecided(head: bytes) -> bool:
     """
     if any(len(head) < len(mark) and mark.startswith(head) for mark, _ in _MARKS):
         return True
-    # Input that looks like UTF-16 cannot be identified until its first newline and the byte after it have arrived. In
-    # UTF-16, a newline takes two bytes.
+    # UTF-16 is detected by the NUL byte next to a newline. So if the input may be UTF-16, wait for its first
+    # newline and one more byte.
     utf_16 = b"\0" in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return utf_16 and b"\n" not in head[:-1] and len(head) < BLOCK_BYTES
 

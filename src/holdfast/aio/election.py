@@ -128,11 +128,11 @@ class Leadership(LeadershipBase, Lease):
         super().__init__(session, claim_state)
 
     async def update(self, payload: bytes | None = None) -> None:
-        """Publish this leader's status to the processes that observe the election.
+        """Publish this leader's latest progress to the processes that observe the election.
 
-        The status has two parts. One is the progress that you recorded earlier with `note`, as in
-        ``note("loaded the cache", state="running")``. The other is your own data, first passed to `Election.campaign`.
-        Pass ``payload`` to replace that data.
+        Record the progress first with `note`, as in ``note("loaded the cache", state="running")``.
+
+        Observers also see the bytes that you passed to `Election.campaign`. Give ``payload`` to replace those bytes.
 
         Raises `LeaseLost` or `StaleToken` if this process no longer leads.
         """

@@ -61,8 +61,8 @@ class Lock:
     async def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        For ``async with my_lock:``, ``block`` is ``my_lock``. It is saved with the lease, so that ``__aexit__``
-        knows which lease to release.
+        ``block`` is the object on which an ``async with`` statement was entered, if any. The lease is recorded with
+        that object, so that its ``__aexit__`` releases the right lease.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None

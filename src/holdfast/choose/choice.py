@@ -73,9 +73,9 @@ class Criterion(Generic[C]):
         return worse <= better or larger <= self.tolerance * smaller
 
     def format_figure(self, candidate: C) -> str:
-        """Return the value of this ranking criterion for ``candidate`` as text, or "not measured" if it is unknown.
+        """Format a candidate's result on this criterion for display, such as the latency of a lock engine.
 
-        For example, the criterion may be latency, and the candidate a Redis server.
+        Return "not measured" if the result is unknown.
         """
         figure = self.figure(candidate)
         return "not measured" if figure is None else self.shown(figure)

@@ -53,9 +53,11 @@ class Deployment:
     """A way to run a lock service, such as a single Redis server or three etcd members. ``servers`` is
     how many servers it needs.
 
-    The function ``claim_lasts_s`` takes a lock's TTL, and returns how many seconds a dead holder can block the lock.
+    A dead holder's lock is freed when its lease expires. For a given TTL, that takes up to
+    ``claim_lasts_s(ttl_s)`` seconds.
 
-    ``death_noticed_s`` is how many seconds the service needs to detect a dead holder, or None if it cannot detect one.
+    Some services can also detect the death itself, within ``death_noticed_s`` seconds. For the
+    others, that field is None.
     """
 
     key: str
@@ -94,7 +96,8 @@ class Deployment:
         The result is at least ``self.shortest_ttl_s`` and at most `LONGEST_TTL_S`.
         """
         if not self.servers or self.needs_death_detection(takeover_s):
-            # In these setups a crash is noticed directly and frees the lock, so a short TTL is not needed.
+            # A short TTL would not help. Either the setup has no server, or no TTL is short enough. In both cases,
+            # crash detection frees the lock without waiting for the TTL.
             return LONGEST_TTL_S
         steps = range(int(LONGEST_TTL_S * 4), 0, -1)
         fits = (step / 4 for step in steps if self.claim_lasts_s(step / 4) <= takeover_s + 1e-9)
@@ -126,7 +129,9 @@ class Deployment:
 
     @property
     def faults_without_loss(self) -> int:
-        """How many kinds of fault, such as a server crash, this lock service survives without losing locks or data."""
+        """The number of entries in ``self.faults``, such as a restart or a power failure, in which the lock
+        service loses no locks or data.
+        """
         return sum(outcome.kind == KEPT for outcome in self.faults.values())
 
 

@@ -32,8 +32,9 @@ class LockingMode(Enum):
 
     @property
     def title(self) -> str:
-        """A label for users that says whether a process queues for a lock on every use, or keeps the
-        lock for reuse ("sticky").
+        """The text that `holdfast choose` prints for this way of using a lock.
+
+        For example, "sticky" stands for keeping the lock between uses instead of queueing each time.
         """
         return {"QUEUE": "wait in the queue each time", "STICKY": "sticky", "BATCH": "sticky, in batches of 5 ms"}[
             self.name

@@ -35,7 +35,7 @@ class Question:
 
     @property
     def flag(self) -> str:
-        """The command-line flag that answers this question, such as ``--hold-ms``."""
+        """The name of the command-line option for this setting. For example, ``hold_ms`` becomes ``--hold-ms``."""
         return "--" + self.name.replace("_", "-")
 
     def parse(self, text: str) -> Any:
@@ -49,7 +49,7 @@ class Question:
         for word in words:
             if word not in self.choices and not (self.multiple and word == NOTHING):
                 known = [*self.choices, *[NOTHING] * self.multiple]
-                raise Misuse(f"{word!r} is not one of the valid answers: {', '.join(known)}")
+                raise Misuse(f"{word!r} is not one of the valid answers; choose from: {', '.join(known)}")
         return frozenset(words) - {NOTHING} if self.multiple else words[0]
 
     def _number(self, text: str) -> float:

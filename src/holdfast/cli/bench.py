@@ -125,7 +125,7 @@ class NumberList(ParamType[list[int]]):
     type=click.FloatRange(0, 1000),
     default=1.0,
     show_default=True,
-    help="Hold the lock for this many milliseconds each time.",
+    help="Hold the lock for this many milliseconds after each acquisition.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the results as JSON, with times in seconds.")
 @click.option(

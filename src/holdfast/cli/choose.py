@@ -114,11 +114,11 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark the lock server at the URL ``engine``, so that `holdfast choose` can base its recommendation on real
-    timings. Without a URL, benchmark a temporary SQLite database.
+    """Benchmark the lock engine at the URL ``engine`` for `holdfast choose`. Without a URL, benchmark a
+    temporary SQLite database.
 
-    Return copies of ``measured``, with the new timings, and of ``answers``, with the server
-    added to ``answers.running``.
+    ``measured`` holds earlier benchmark results; return a copy with the new timings. ``answers`` describes the user's
+    setup; return a copy that lists the engine among the servers that the user already runs.
     """
     from ..choose.measure_locks import measure
 

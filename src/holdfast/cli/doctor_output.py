@@ -73,8 +73,8 @@ def measured(report: DoctorReport) -> list[str]:
 
 
 def settings(facts: EngineFacts) -> list[tuple[str, str, str]]:
-    """List the configuration that was read from an engine's servers, ``facts``, as tuples of
-    ``(server, setting, value)``.
+    """Return a ``(server, setting, value)`` tuple for each server setting that ``holdfast doctor``
+    has collected in ``facts``.
 
     If a setting could not be read, its value says why.
     """

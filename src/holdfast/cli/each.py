@@ -185,9 +185,9 @@ def only_looks(options: Options) -> bool:
     type=DURATION,
     metavar="TIME",
     help=(
-        "If the job has no items yet or has finished, wait up to TIME for another process to add items. Without this "
-        "option, only a job without items is waited for: without limit if stdin is a terminal, for 1m if it is "
-        "/dev/null, and not at all if it is a pipe or file."
+        "If the job has no items yet or has finished, wait up to TIME for another process to add items. By "
+        "default, do not wait if the job has finished. The default for an empty job depends on stdin: "
+        "forever for a terminal, 1m for /dev/null, no wait for a pipe or file."
     ),
 )
 @click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")
@@ -208,14 +208,17 @@ def only_looks(options: Options) -> bool:
 @click.option(
     "--collect",
     is_flag=True,
-    help="Record the output of CMD, up to 4 KiB for each item. With --batch, record one line for each item.",
+    help=(
+        "Record the output of CMD, up to 4 KiB for each item. With --batch, CMD must print one line for each "
+        "item, in the order of the items."
+    ),
 )
 @click.option(
     "--results",
     is_flag=True,
     help=(
-        "Print the result for each finished input line as JSON, one per line. With CMD, run it on the input "
-        "first and save its output, as --collect does."
+        "Print the result of each finished item as a line of JSON. If you also give CMD, the job runs first, "
+        "and the output of CMD is recorded as with --collect."
     ),
 )
 @click.option(
@@ -357,10 +360,11 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
-    """Start reading the input of ``holdfast each`` from ``source``, or else from stdin. With ``null``, split it at NUL
-    bytes instead of newlines.
+    """Start reading the items for ``holdfast each`` from ``source``, or else from stdin. ``null`` makes NUL the
+    separator instead of newline.
 
-    Return the input and the default for the option ``--wait``, in seconds.
+    Return the items, and how many seconds to wait for another process to fill an empty job. That time depends on the
+    kind of input, and ``--wait`` overrides it.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

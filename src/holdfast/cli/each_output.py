@@ -89,8 +89,7 @@ def print_summary(summary: JobSummary) -> None:
     if summary.dead > summary.failed:
         unlisted = count(summary.dead - summary.failed, "item that failed before is", "items that failed before are")
         click.echo(
-            f"  this run does not count old failures of items that were removed from the input: {unlisted} "
-            "not in the input any more",
+            f"  {unlisted} not in the input any more; this run does not count such items as failed",
             err=True,
         )
     if summary.cut:

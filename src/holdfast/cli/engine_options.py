@@ -37,11 +37,11 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Add ``--engine`` and ``--namespace`` to a click command. The command gets a connection to that lock server as its
-    argument ``client``, closed afterwards.
+    """Add the options ``--engine`` and ``--namespace`` to a click command, and connect to that lock engine while the
+    command runs. The command gets the connection as its argument ``client``.
 
-    ``only_looks`` is a callback that takes the parsed command-line options. If it returns True, a missing
-    SQLite database is not created.
+    A read-only command must not create a missing SQLite database. To mark a run as read-only, pass a function
+    ``only_looks`` that returns True for its parsed options.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)

@@ -61,9 +61,8 @@ before the name, as in ``election:nightly``.
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # Processes started by `holdfast run --shared` or `-n` hold the lock shared:NAME. Evict those
-        # processes in preference to a process that wants exclusive access and is waiting for them to finish.
-        # With --all, evict both kinds.
+        # `holdfast run --shared` and `holdfast run -n` hold a second lock, shared:NAME. If that lock has holders, evict
+        # them instead: the holder of lock:NAME is only waiting for them to finish. With --all, evict from both locks.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:

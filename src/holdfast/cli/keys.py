@@ -48,8 +48,8 @@ def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--algorithm",
             metavar="NAME",
             help=(
-                "The consistent-hashing algorithm that assigns keys to nodes, for example 'ring', 'rendezvous', "
-                "'jump', 'maglev' or 'choose'.  [default: ring]"
+                "The name of the consistent-hashing algorithm that assigns keys to nodes, such as 'ring', "
+                "'rendezvous', 'jump', 'maglev' or 'choose' (a variant of 'jump').  [default: ring]"
             ),
         ),
     ):

@@ -90,7 +90,7 @@ with --once the one of CMD.
     default="5m",
     show_default=True,
     metavar="TIME",
-    help="For --restarts, count only the restarts in the last TIME.",
+    help="Count only restarts of CMD within the last TIME towards the limit set by --restarts.",
 )
 @click.option(
     "--sit-out",

@@ -134,7 +134,9 @@ DURATION = DurationType()
 
 
 def grace_option(command: F) -> F:
-    """Add the option ``--grace``, the time that CMD has to end after SIGTERM, to a command."""
+    """Add the option ``--grace`` to a click command. The option sets how long a child process
+    has to exit after SIGTERM.
+    """
     return click.option(
         "--grace",
         type=DURATION,

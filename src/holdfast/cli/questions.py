@@ -17,8 +17,10 @@ from .streams import is_terminal
 
 
 class AnswerType(ParamType[Any]):
-    """A click parameter type that parses and validates an option's value as the answer to ``question``,
-    one item of a questionnaire.
+    """A click parameter type that parses and validates an option of ``holdfast choose``.
+
+    That command can ask for its settings interactively, or take them as options. ``question`` defines one
+    setting and its valid values.
     """
 
     def __init__(self, question: Question) -> None:
@@ -67,11 +69,10 @@ def as_options(questions: Sequence[Question]) -> Callable[[Callable[..., Any]], 
 
 
 def all_answers(questions: Sequence[Question], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the answers to the ``questions`` of `holdfast choose` by name: those in ``given`` (from the command line),
-    and defaults for the rest.
+    """Return a dict that maps each question's name to the user's answer, for `holdfast choose`.
 
-    If ``given`` is empty and there is a terminal, ask the user interactively. Raises `Misuse` if a
-    required answer is missing.
+    ``given`` has the answers from the command line. If there are none, prompt the user, provided there is a terminal.
+    Unanswered questions get their defaults. Raises `Misuse` if a required answer is missing.
     """
     if not given and at_a_terminal():
         given = {question.name: asked(question) for question in questions if question.interactive}

@@ -45,7 +45,9 @@ PAGE = 1000
 
 @click.command("status", cls=Verb, help=HELP)
 @click.argument("prefix", default="")
-@click.option("--all", "everything", is_flag=True, help="Show all rows of all tables, and every partition.")
+@click.option(
+    "--all", "everything", is_flag=True, help="Do not shorten the output: list every lock, member and partition."
+)
 @click.option(
     "--failovers",
     is_flag=True,

@@ -262,10 +262,10 @@ def state_of(one: PartitionsStatus) -> str:
 
 
 def _unsettled(one: PartitionsStatus) -> Iterator[str]:
-    """Yield lines such as ``2 partitions without an owner``, for a task whose parts (partitions)
-    are divided among workers.
+    """Yield lines for ``holdfast status``, such as ``2 partitions without an owner``.
 
-    The lines cover parts that have no owner, are moving to another worker, or were declined by a worker.
+    ``one`` describes some work that is split into partitions and shared by workers. Report the partitions that have no
+    owner, are changing owner, or were declined by a worker.
     """
     for partition, names in one.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"

@@ -89,8 +89,8 @@ def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int)
     """
     StoreAdmin.create(client, name, unique_nodes(nodes), adopt=adopt, **options)
     say(
-        f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; "
-        "the engine keeps its list of nodes"
+        f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; the store's list of "
+        "nodes is saved in the engine"
     )
 
 
@@ -209,7 +209,7 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
     if not StoreAdmin(client, name, map=map).wait(timeout, told=tell):
         say(f"the store {name} is not ready to tolerate the loss of a node: do not stop any of its nodes yet")
         sys.exit(1)
-    say(f"the store {name} is ready: any single node may be stopped")
+    say(f"the store {name} is ready: it can now tolerate the loss of any single node")
 
 
 @command.command("set-url", short_help="Update the URLs of a store's nodes, after a change of address or password.")
@@ -232,7 +232,7 @@ def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[
     changed = StoreAdmin(client, name, map=map).set_urls(dict(urls))
     say(
         f"changed the URLs of {', '.join(dict(urls))}; before you stop any server of this store, run "
-        f"{changed.command('wait')} to be sure that it is safe"
+        f"{changed.command('wait')}, which waits until the store can tolerate the loss of a node"
     )
     if map is not None:
         say("replace the store's list of nodes in your code with these names and URLs:")

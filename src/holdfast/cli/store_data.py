@@ -167,8 +167,8 @@ def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, pref
         return
     if prefix or delete:
         raise Misuse(
-            "--prefix and --delete are for Redis servers, not for export files; to import a part of a store, "
-            "export only that part"
+            "--prefix and --delete are for Redis servers, but you are importing from a file; to import a "
+            "part of a store, export only that part"
         )
     with _stream(source) as stream:
         items = dump.from_lines(input_lines(stream))
@@ -219,8 +219,8 @@ def _import_redis(
     if delete:
         deleted = "would be deleted" if dry_run else "deleted"
         say(
-            f"the source Redis server no longer has {report.deleted:,} previously imported keys ({deleted} "
-            "from the store)"
+            f"previously imported keys that the source Redis server no longer has: {report.deleted:,} "
+            f"{deleted} from the store"
         )
     if dry_run:
         return report.left_out.keys() <= {OWN}

@@ -54,7 +54,8 @@ def nodes_in_file(path: str) -> Nodes:
     found = describe(path)
     if found.options:
         raise Misuse(
-            f"{path}: remove the setting {next(iter(found.options))}; for a store, this file must list only the nodes"
+            f"{path}: remove the setting {next(iter(found.options))}; 'holdfast store' accepts only a list of "
+            "nodes in this file"
         )
     nodes: list[tuple[str, Server]] = []
     for name, (weight, zone) in found.nodes.items():

@@ -150,7 +150,9 @@ class Console:
             raise Misuse(
                 "nothing to evict: the client with this fencing token no longer holds the lock or waits for it"
             )
-        log.warning("evicted %s from %s:%s (token %s)", owners[0], body["kind"], body["name"], body["token"])
+        log.warning(
+            "evicted the client %s from %s:%s (fencing token %s)", owners[0], body["kind"], body["name"], body["token"]
+        )
         self._hub.refresh()
         return JSONResponse({"owner": owners[0]})
 

@@ -70,10 +70,11 @@ Publish = Callable[[str, Any], None]
 
 
 class StatusCollector:
-    """A poller for the web console that reads the status of locks a little at a time, and publishes what has changed.
+    """A poller that reads the status of locks for the web console, a few at a time, and publishes the changes.
 
-    The locks shown in open browser pages (``in_view``) are read most often. With ``probe``, it also measures regularly
-    how long it takes to acquire and release a lock.
+    Locks that a user is viewing in a browser are read most often. Their names are in the attribute ``in_view``.
+
+    If created with ``probe=True``, the poller also regularly times acquiring and releasing a lock.
     """
 
     def __init__(self, session: Session, publish: Publish, *, probe: bool = False) -> None:
@@ -120,10 +121,9 @@ class StatusCollector:
             self._fleet_at = 0.0
 
     async def wait(self) -> None:
-        """Wait until it is time for the web console to poll the engine again.
+        """Sleep until the web console's next poll of the lock server is due.
 
-        The wait ends early if the engine reports a change, or if the set of locks that are
-        visible in a browser changes.
+        Wake up early if the server reports a change, or if a user brings other locks into view on the console's page.
         """
         due = [self._fleet_at]
         if self.follower.out_since is None:
@@ -177,7 +177,8 @@ class StatusCollector:
 
         To limit load, only the first call reads all partitions. Later calls read those that are changing owner.
 
-        ``lengths`` is passed on to `summarize`. ``patience_s`` is the request timeout in seconds.
+        ``lengths`` estimates the workers' lease TTLs, which servers do not report. ``patience_s`` is the
+        request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -200,10 +201,11 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the locks of partitions that have no stable owner, so that the web console can poll them.
+        """Return the locks that the web console should poll for partitions that are unowned or changing owner. A worker
+        owns a partition by holding its lock.
 
-        A worker owns a partition by holding its lock. ``sets`` gives the status of all partitions. At most `BATCH`
-        locks are returned, least recently polled first.
+        ``sets`` has one status object per group of partitions. Return at most `BATCH` locks,
+        least recently polled first.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
@@ -367,10 +369,9 @@ def is_lock(turnstile: Turnstile) -> bool:
 
 
 def unsettled(one: PartitionsStatus) -> list[int]:
-    """Return which numbered parts (partitions) of a task are still moving between workers.
-    ``one`` is the task's status.
+    """Return the numbers of the partitions in the status report ``one`` that need a new owner.
 
-    A part also counts as moving if it has no owner, or if its owner has left.
+    These partitions have no owner, have an owner that has left, or are moving to another worker.
     """
     gone = {portion.name for portion in one.portions if portion.member is None}
     return [

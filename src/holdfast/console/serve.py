@@ -73,7 +73,9 @@ def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
 
 
 def serve(client: Client, listening: ListeningSocket) -> None:
-    """Run the server of the console until a signal ends it."""
+    """Serve holdfast's web console, a live status page for locks, on the socket ``listening``. Run until a
+    signal such as SIGINT arrives.
+    """
     # Let Python switch threads more often. Otherwise, a thread that parses a large reply from the lock server
     # would delay all HTTP requests.
     sys.setswitchinterval(0.001)

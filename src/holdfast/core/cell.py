@@ -16,8 +16,9 @@ from .session import Session, lost_message
 
 
 class CellOpening:
-    """A lock holder's handle for writing to a value that is stored on the server. It remembers the
-    last known value and version.
+    """A client's handle for writing to a value on the server that only a lock's current holder may change.
+
+    `open_cell` returns the handle. It carries the holder's fencing token, and the last known value and version.
     """
 
     __slots__ = ("cell", "fence", "max_value_bytes", "pending", "unknown", "value", "version")
@@ -92,14 +93,15 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Write to a stored value atomically, using the handle ``opening`` from `open_cell`.
+    """Write atomically to a cell, a record on the server that consists of a byte string and a dict. ``opening`` is the
+    handle that `open_cell` returned.
 
-    ``value`` is the new content, or None to keep the old. ``changes`` set or delete extra keys that are stored with it.
+    ``value`` replaces the byte string, unless it is None. Each of the ``changes`` sets or deletes a key of the dict.
     Return whether each change had an effect.
 
     Raises:
 
-    - `StaleToken` if a later holder of the value's lock now has write access.
+    - `StaleToken` if a later holder of the cell's lock now has write access.
     - `Unavailable` if the server could not be reached and nothing was written.
     - `OutcomeUnknown` if the write may or may not have happened.
     """

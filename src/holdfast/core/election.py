@@ -281,19 +281,21 @@ class LeadershipBase(LeaseBase):
         return self._term.predecessor
 
     def note(self, step: str = "", *, state: str = "") -> None:
-        """Report this leader's progress, for example ``note("loaded the cache", state="running")``.
+        """Report this leader's progress to other processes. They see the report after your next
+        call of `update` or `resign`.
 
-        Other processes see the report after your next call of `update` or `resign`.
+        ``step`` says what the leader has just done, such as "loaded the cache". `Election.history` keeps
+        a leader's first 20 steps.
 
-        Here, "loaded the cache" is added to `Election.history`, which keeps a leader's first 20 steps. "running"
-        becomes the value of `Leader.state`. You can leave out either string.
+        The keyword argument ``state`` says what it is doing now, such as "running", and becomes `Leader.state`. The
+        state "resigned" is reserved, and raises `Misuse`.
 
-        Raises `Misuse` for ``state="resigned"``, which is reserved.
+        Both arguments are optional.
         """
         if state == RESIGNED:
             raise Misuse(
-                f"a leader cannot call note(state={RESIGNED!r}), because that state is reserved for resign(); "
-                "pass a different state"
+                f"note() cannot set a leader's state to {RESIGNED!r}, which is reserved for resign(); pass a "
+                "different state, or call resign() to stop leading"
             )
         self._term.note(step, state, self._session.runtime.wall())
 
@@ -344,7 +346,7 @@ class ElectionState(NamedTuple):
 
 
 async def read_state(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> ElectionState:
-    """Read from the engine who leads an election, and which candidates wait."""
+    """Ask the server for an election's current leader and its waiting candidates."""
     # The leader stores a record about itself, which may outlast its leadership. Read that record first and the
     # election's queue second, so that the queue shows whether the record's writer still leads.
     record = LeadershipRecord.load((await cells.read(session, turnstile.address, (), True, give_up_at)).value)

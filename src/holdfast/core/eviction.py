@@ -12,9 +12,9 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the server does not answer.
     """
-    # Evicting a client from a lock takes two requests. The first removes the client. The second stores a tombstone,
-    # which stops that client's delayed requests from adding it back.
+    # To evict a client from a lock, we first remove it from the lock's queue. A second request then stores a tombstone,
+    # so that the client's delayed requests cannot add it back.
     for tombstone in (False, True):
-        # Do not merge the two requests. If we did, the client's own `release()` would look like a retry of our request.
-        # It would succeed, instead of reporting that the lock was lost.
+        # Do not merge the two requests. The tombstone would then record a successful removal, and the server would
+        # repeat that answer to the evicted client. Its `release()` would succeed, instead of reporting the lost lock.
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

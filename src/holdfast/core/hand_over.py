@@ -163,8 +163,8 @@ class _Asking:
         self._to = to
         self._stay_out_s = stay_out_s
         self._former: Leader | None = None  # the election's original leader, which is to be replaced
-        # The ids of the election's other candidates. We keep them to avoid mistaking one of them for the
-        # leader that should resign.
+        # The ids of the candidates that were waiting while the original leader still led. Some may run in that leader's
+        # process, so only their ids tell them apart from it.
         self._rivals: set[str] = set()
         self._asked = ""  # the id of the election leader that we last asked to resign
         self._request: ClaimState | None = None
@@ -218,9 +218,8 @@ class _Asking:
         """Return whether ``leader`` is the same candidate that the user originally asked to resign, even if it
         has been re-elected since.
         """
-        # To check whether the old leader has won the election again, compare processes (`owner`), because
-        # its id changes. One process can run several candidates, so also check that the winner is not one of
-        # its competitors (`_rivals`).
+        # A re-elected leader has a new id, so we recognize it by its process, `owner`. That process may also run other
+        # candidates, whose ids are in `_rivals`. They do not count as the former leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -236,16 +235,16 @@ class _Asking:
             # The election's winner has not yet recorded on the server that it has started to lead. We get no
             # notification when it does, so poll again soon.
             end_s = min(end_s, NEW_LEADER_POLL_S)
-        # We ask an election's leader to resign by storing a request with a TTL on the server. If the request has
-        # expired, for example during an outage, we must ask again.
+        # `asked` is the id of the leader that we have asked to resign. Our request can expire on the server, for
+        # example during an outage. Then leave `asked` empty, so that we ask again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # We may have to ask several leaders in a row to resign, until the user's preferred candidate wins. Only the
-        # original leader must then wait `stay_out_s` seconds before running again.
+        # The user wants a new leader. If the wrong candidate wins, we ask that one to resign too. Only the original
+        # leader is barred from the election for `stay_out_s` seconds.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

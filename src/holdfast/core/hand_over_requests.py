@@ -43,8 +43,8 @@ def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
     """
     if not engine.groups:
         raise Unsupported(
-            f"cannot ask a leader to hand over its leadership: that needs group(), which the {engine.engine} "
-            "engine does not support; use another engine"
+            f"cannot ask a leader to hand over its leadership: the {engine.engine} engine does not support "
+            "such requests; use an engine that supports Client.group()"
         )
     return Turnstile("handover", elected.name, UNBOUNDED, announces=True)
 

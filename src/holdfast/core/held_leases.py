@@ -49,9 +49,8 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Remove this lock from its owner's list of held locks, if its lease has ended.
-
-        This method is the callback for notifications about the lease.
+        """Handle ``signal``, a notification about the lease on this lock. If the lease has ended, remove the lock from
+        its owner's list of held locks.
         """
         if self.claim_state.ended:
             self.holder.forget(self)
@@ -88,8 +87,11 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Transfer this list of held locks to a forked child process. The child needs the list to exit any
+        """Prepare this record of held locks for use in a forked child process. The child needs it to exit any
         ``with lock:`` block that was open during the fork.
+
+        The record joins ``everyone``, the child's set of lock holders, and is protected by the
+        child's ``mutex`` from now on.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -111,8 +113,9 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # A thread or task has ended without releasing this lock, so warn if other clients wait for it. With
-                # `sticky=True`, other threads or tasks share the same lease, so watch only the unreleased acquisition.
+                # A thread or task has ended without releasing this lock, so warn if other clients wait for
+                # it. The lock has `sticky=True`, so one lease serves many acquisitions. Watch only the
+                # acquisition that was never released.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -146,8 +149,8 @@ class LeaseHolder:
                 return lost, lost is not None
             found = self.top(key, block)
             if found is not None and found.lease is None:
-                # A `with lock:` block is ending, but the application already released the lock inside the block. If it
-                # has acquired the lock again since, release that newer lease.
+                # Inside `with lock:`, the application called `lock.release()` by hand, and the block is now ending. If
+                # it also called `lock.acquire()` afterwards, release that new lease instead.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None:
@@ -291,8 +294,9 @@ class HeldLeases:
         if own.ended:
             own.ended.pop(key, None)
         if block is not None or not hasattr(lease, "_claim_state"):
-            # Keep this lock in the list of held locks even if it expires, because a `with` block looks it up there on
-            # exit. Also do so for a lease without `_claim_state`, since it cannot notify us when it expires.
+            # Record the lock as held until it is released, even if its lease expires first. A `with`
+            # block needs the record when it exits. A lease without `_claim_state` does not report its
+            # expiry, so it is treated the same.
             own.add(key, Acquisition(lease, block))
             return
         # Record that the caller holds the lock. The application may never call `release()`, so also register a listener
@@ -309,9 +313,9 @@ class HeldLeases:
         """Record one release of the lock ``key`` by the current thread or task. Raises KeyError if
         it does not hold the lock.
 
-        At the end of ``with lock:``, pass ``lock`` as ``block``.
+        ``block`` is the lock object of the ``with`` statement that is ending, or None for a call of ``release()``.
 
-        Return ``(lease, must_release)``. A reentrant lock must be released on the server only at its outermost release.
+        Return ``(lease, must_release)``. For a reentrant lock, ``must_release`` is true only at the outermost release.
         """
         own = self._own()
         held = own.held.get(key)

@@ -18,7 +18,9 @@ free-form status message from the leader.
 
 
 class LeadershipRecord(NamedTuple):
-    """What the leader of an election publishes about itself."""
+    """The status that an election's leader stores on the server: who it is, its fencing token, since when it has
+    led, and what it is doing.
+    """
 
     leader: str
     token: int

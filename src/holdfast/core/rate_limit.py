@@ -31,8 +31,8 @@ def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimi
     # guarantee this, such as those that free a client's permits when it disconnects.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
-            f"the {engine.engine} engine has no rate limits, because its count of calls would drop whenever a "
-            "client disconnects; use another engine"
+            f"the {engine.engine} engine does not support rate limits, because it would stop counting a "
+            "client's calls when that client disconnects; use another engine"
         )
     if not isinstance(calls, int) or not 1 <= calls < UNBOUNDED:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(

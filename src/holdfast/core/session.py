@@ -154,8 +154,8 @@ class Session(EngineClient):
         The client is ready once it has no overdue lease renewals, and has subscribed to any server
         notifications that it needs.
         """
-        # Raises `Misuse` if the client is closed, and `Unavailable` if it cannot catch up on
-        # renewing its leases in time.
+        # Raises `Misuse` if the client is closed. Raises `Unavailable` if lease renewals are still overdue after
+        # `patience_s` seconds, or at the deadline `give_up_at` if that is sooner.
         self.refuse_closed()
         if self.renewer.behind:
             behind_until = min(self.runtime.now() + self.patience_s, give_up_at)

@@ -55,7 +55,9 @@ def target_or_default(target: Any) -> Any:
     if target is None:
         target = os.environ.get("HOLDFAST_URL", "sqlite://")
         if not target.strip():
-            raise Misuse("HOLDFAST_URL is empty: set it to a URL, or unset it to use a file on this machine")
+            raise Misuse(
+                "HOLDFAST_URL is empty: set it to a URL, or unset it to keep locks in a SQLite file on this machine"
+            )
     return read_url(target) if isinstance(target, str) else target
 
 

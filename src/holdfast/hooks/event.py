@@ -172,12 +172,13 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Return the event to report to the user's lock callbacks, or '' for a duplicate or out-of-order event.
+        """Decide how to report a lock event to the user's callbacks. ``kind`` is the event's name, such as "held".
 
-        The result is usually ``kind`` itself. But after "held", for example, "gave_up" is reported as "released".
+        Return '' to drop a duplicate or out-of-order event. Otherwise return the name to report, usually ``kind``. But
+        a caller that already holds the lock cannot give up waiting, so "gave_up" then becomes "released", for example.
         """
-        # Events come from several threads, so they can repeat or contradict each other. For example, one thread may see
-        # the lock granted just as another stops waiting for it.
+        # Several threads report what happens to a lock, so their reports can repeat or conflict. For example, one
+        # thread may report "got the lock" just as another reports "gave up waiting".
         held = "held" in self._reported
         if self._is_over:
             return ""

@@ -93,8 +93,8 @@ def locked(
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
         if not _is_plain(function):
             raise Misuse(
-                f"@locked goes below @app.task and takes a plain function, not {function!r}; check the order of "
-                "the decorators"
+                "@locked goes below @app.task and takes a plain function (def, not async def), not "
+                f"{function!r}; check that @app.task is on the line above @locked"
             )
         namer = call_namer(name, function)
 

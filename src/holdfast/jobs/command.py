@@ -41,7 +41,8 @@ class JobCommand:
 
     # The program and its arguments. They are run directly, without a shell.
     argv: tuple[str, ...]
-    # How many input lines may replace `{}`, each as its own argument. It must be 1 for an argument such as `{}.gz`.
+    # The most input lines to pass to one run of the command. For example, 2 turns `gzip {}` into `gzip a b`. It must be
+    # 1 if `{}` is only part of an argument, as in `{}.gz`.
     batch: int = 1
     # Whether to store the command's output instead of printing it. If so, a command that gets several input lines must
     # print one line for each, in order.
@@ -61,8 +62,8 @@ class JobCommand:
         inside = next((argument for argument in self.argv if "{}" in argument and argument != "{}"), None)
         if self.batch > 1 and inside is not None:
             raise Misuse(
-                f"--batch cannot be used with {inside!r} in your command, because that argument can take one "
-                f"item only: leave --batch out, or write '{{}}' as an argument of its own"
+                f"--batch cannot be used with {inside!r} in your command: an argument with other text around "
+                f"'{{}}' can take one item only; leave --batch out, or write '{{}}' as an argument of its own"
             )
 
     @cached_property

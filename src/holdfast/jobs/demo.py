@@ -185,8 +185,8 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # Deleting this file lets the paused worker's subprocess finish its task. The worker cannot save the results
-        # while it is paused, as the demo intends.
+        # The paused worker's subprocess is waiting for this file to disappear. Let it finish now. That leaves the
+        # worker with results that it cannot save yet, which is what the demo wants to show.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) with unsaved results, for longer than its lease of {TTL_S:g} s"
@@ -312,8 +312,8 @@ class _Demo:
         """Overwrite one stored result of ``holdfast demo`` with a wrong value, to show that the
         final verification notices.
         """
-        # Only a worker may overwrite a result, so pose as one. The demo's real workers have finished by now, so all
-        # results get assigned to us.
+        # Join the batch job as a worker, because only workers may overwrite results. The other workers have finished,
+        # so this one takes over the whole job and may change any result.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)

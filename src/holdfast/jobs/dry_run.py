@@ -37,9 +37,10 @@ def planned_commands(
 def _planned_items(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[Iterable[JobItem]]:
-    """Yield the work items that a batch job has yet to process, for ``--dry-run``.
+    """Yield the work items that a batch job has yet to process, so that ``--dry-run`` can print their commands.
 
-    The items come in groups. As in a real run, items from different groups never share a command line.
+    Each value yielded is a group of items that may be passed to the same command. As in a real run, no command mixes
+    items from different groups.
     """
     state = records.state()
     job = None if state is None else records.count(state)

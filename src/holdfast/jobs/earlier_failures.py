@@ -45,26 +45,25 @@ class EarlierFailures:
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Put a batch job's previously failed work items on hold, and return at once.
-
-        They stay on hold until `decide` chooses which of them to retry.
+        """Postpone the retries of work items that failed in a batch job's earlier run, until `decide` is called. This
+        only sets a flag, and does not block.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Load the ids of the failed work items that a rerun of a batch job will skip. All
-        other failed items are retried.
+        """Decide which failed work items a rerun of a batch job will retry: all except those on
+        the skip list in ``notes``.
 
-        ``notes`` is the server's record of those ids, and ``state`` identifies the run. Call this only after the job's
+        ``notes`` comes from the server, and ``state`` identifies the run. Call this only after the job's
         whole input has been read.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return what a batch job should do with ``item``: `RUN`, `WAIT` or `LEAVE_OUT`.
+        """Return what a batch job should do with ``item``: `RUN` it, `WAIT` with it, or `LEAVE_OUT` the item.
 
-        Only items that failed in an earlier run wait or are left out. They wait until `decide`
-        has chosen which to retry.
+        An item that has not failed in an earlier run always gets `RUN`. A failed one gets `WAIT` until `decide` is
+        called. After that it gets `RUN`, or `LEAVE_OUT` if it is on the job's skip list.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

@@ -107,8 +107,8 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                # A worker is idle either because no work was submitted yet ("nothing to do"), or because all work is
-                # finished. Here it is finished, so stop waiting.
+                # The job has received work, or its status would still be "nothing to do". Yet none is left for this
+                # worker. So the work is already finished, and we stop waiting.
                 break
         return False
 

@@ -123,7 +123,9 @@ class JobInput:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all lines have been added to this buffer. If reading them failed, that error is raised instead."""
+        """Whether this process has finished reading the input lines that the user supplied for a batch job. If reading
+        failed, that error is raised instead.
+        """
         with self._changed:
             if self._error is not None:
                 raise self._error
@@ -150,7 +152,9 @@ class JobInput:
             return True
 
     def has(self, id: str) -> bool:
-        """Return whether this buffer contains a line with the given ``id``, a hash in hexadecimal."""
+        """Return whether this process has read the input line ``id`` for a batch job. A line's id
+        is its hash, in hexadecimal.
+        """
         return self.position(id) is not None
 
     def position(self, id: str) -> int | None:
@@ -180,10 +184,9 @@ class JobInput:
         return (row[0] for row in rows)
 
     def items_except(self, known: Iterable[bytes], partition: int, partitions: int) -> Iterator[JobItem]:
-        """Return the work items that this process submits to one shard of a batch job. Leave out those
-        whose ids are in ``known``.
+        """Return this process's input lines for one partition of a batch job, except those whose ids are in ``known``.
 
-        ``partition`` is the shard's number, and ``partitions`` is the total number of shards.
+        A job's input is split into ``partitions`` parts, and ``partition`` is the number of the part to return.
         """
         ids = [(id,) for id in known]
         with self._writing():

@@ -82,9 +82,9 @@ class JobMember:
         self._signal = 0
         self._error: BaseException | None = None
         self._printer = printer
-        self._counters: JobCounters | None = None  # The batch job's latest progress counters from the server.
-        # The batch job's counters from the last poll. Counters of finished work cannot change, so we do not fetch them
-        # again. This is None while work is being added, because any counter may then change.
+        self._counters: JobCounters | None = None  # The batch job's progress, as last read from the server.
+        # A cache of progress counters for the next poll. Counters of finished work cannot change, so we do not fetch
+        # them again. The cache is None while work is being added, because any counter may then change.
         self._known: JobCounters | None = None
         # The highest count of work items that the server has ever reported. A lower count later
         # means that it has lost data.
@@ -312,8 +312,8 @@ class JobMember:
     def _judge_failures(self, publishing: bool) -> None:
         """Decide which failed items to retry when a batch job is run again.
 
-        Only items that the user has submitted again are retried. So put off the decision while ``publishing`` is True,
-        meaning that input is still arriving.
+        An item is retried only if it is in the new run's input, so the decision needs that whole input. It is postponed
+        while ``publishing`` is True, which means that input is still arriving.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -322,10 +322,11 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Fetch this batch job's progress counters from the server, and return them. Refresh any cached work items
-        that turn out to be stale.
+        """Fetch a batch job's progress counters from the server, and return them. If they show that this process's copy
+        of the work items is stale, refresh that copy.
 
-        ``known`` is an earlier result to reuse where possible, or None.
+        ``known`` holds the counters from an earlier call, or None. Those that cannot have
+        changed are not fetched again.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)

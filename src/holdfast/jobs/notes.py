@@ -81,23 +81,22 @@ class JobNotes(NamedTuple):
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of this `JobNotes` with more failed work items recorded. ``codes`` maps
-        their ids to their exit codes.
+        """Return a copy of these notes on a batch job, with more work items recorded as having made the job abort.
 
-        Use it for failures that made the batch job stop.
+        ``codes`` maps the id of each such item to its command's exit code.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Return a copy of this `JobNotes` that lists the failed items to skip in run number
-        ``session`` of a batch job.
+        """Work out which failed items a rerun of a batch job will skip. Return a copy of these
+        notes with that skip list.
 
-        An item is skipped if ``is_wanted(id)`` is false. ``dead`` has the ids of permanently failed
-        items, which are checked too.
+        A failed item is skipped if ``is_wanted(id)`` is false. Failed items are those in these notes, plus the
+        permanently failed ones whose ids are in ``dead``. ``session`` is the rerun's number.
         """
         if self.session == session and self.unlisted is not None:
-            # Another worker has already listed the items to skip, in `unlisted`. We may only shorten that list, because
-            # an item is retried if any worker asks for it.
+            # An item is skipped only if every worker agrees to skip it. Another worker has already saved its skip list
+            # in `unlisted`, so only the items on that list can still be skipped.
             candidates = self.unlisted
         else:
             candidates = tuple(dict.fromkeys([*self.failed, *dead]))

@@ -49,7 +49,8 @@ class OwnedPartition:
         # True once this process is handing the partition to another worker, or its lease on it has ended. No more work
         # items may be started from it then.
         self.closing = False
-        # When to fetch more work from the engine, as a monotonic time. Infinity means that nothing is left to fetch.
+        # When to fetch more work items from the server, as a monotonic time. Infinity means
+        # that nothing is left to fetch.
         self.load_at = 0.0
         # A batch job's input is stored in chunks called blocks. This is how many there were for this slice of
         # the job at the last check.
@@ -83,8 +84,8 @@ class OwnedPartition:
 
     @property
     def is_open(self) -> bool:
-        """Whether `load` has connected this object to the batch job's results on the server. Until
-        then, no results can be saved.
+        """Whether this process is ready to save results for this part of a batch job. It is ready once `load` has
+        opened the server's record of results for writing.
         """
         return self._opened is not None
 
@@ -287,7 +288,7 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Ask the server again for permission to write a batch job's results. Keep asking while
+        """Reopen the server's record of a batch job's results, so that a failed write can be retried. Keep trying while
         the server is unreachable.
 
         Raises `LeaseLost` if this process's lease ends first.

@@ -163,15 +163,15 @@ class OwnedPartitions:
             return None
 
     def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
-        """Choose the next task for a worker thread of a batch job. Return None if nothing is due at the time ``now``.
+        """Choose what a worker thread of a batch job does next. Return None if nothing can start at the time ``now``.
 
-        The first choice is to process up to ``count`` input lines, within a size limit of ``room`` bytes. The second
-        choice is to download more lines.
+        If possible, the thread processes input lines that are already in memory: at most ``count`` lines and ``room``
+        bytes. Otherwise it downloads more lines from the server.
         """
         task: WorkerTask | None = None
         idle: list[int] = []
-        # Start with the slices of the batch job that this process acquired last. The oldest are the first to move to a
-        # newly joined process, and work in progress would delay that move.
+        # Look for work in this process's newest partitions first. When another process joins the batch job, it takes
+        # over our oldest ones. Work in progress there would delay that hand-over.
         for partition, part in reversed(self._live.items()):
             if part.closing or part.lost:
                 continue
@@ -192,8 +192,8 @@ class OwnedPartitions:
         return task
 
     def task_done(self, part: OwnedPartition) -> None:
-        """Record that a worker thread has finished a task for ``part``, one slice of a batch job's
-        work. Wake the waiting threads.
+        """Record that a worker thread has finished its task in ``part``, a partition of a batch job. Wake all threads
+        that are waiting for a change in this process's partitions.
         """
         with self._changed:
             part.active -= 1

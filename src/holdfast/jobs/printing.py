@@ -56,11 +56,11 @@ class OutputPrinter:
                     output.close()
 
     def show(self, output: CapturedOutput, items: Sequence[JobItem], *, is_last: bool) -> None:
-        """Print the captured ``output`` of a subprocess that has ended. Raises OSError if it cannot be written.
+        """Print the captured ``output`` of a subprocess that has ended. If it left children running, their further
+        output is printed later. Raises OSError if the output cannot be written.
 
-        ``items`` are the input lines that the subprocess handled. Pass ``is_last=False`` if they will be retried.
-
-        If the subprocess left children running, their further output is printed later.
+        The other arguments matter only to the subclass that prints in input order. ``items`` are the input lines that
+        the subprocess handled. ``is_last`` is False if they will be retried.
         """
         is_late = output.settle()
         with self._lock:
@@ -144,8 +144,8 @@ class OrderedPrinter(OutputPrinter):
             self._print(start, size)
             return
         if position is None or self._sizes[position] >= 0:
-            # Output is printed in input order, with one slot per input line. This output has no free
-            # slot, so print it at the end.
+            # This output has no place in the input order: its line is not in this process's input, or already has an
+            # output. So print it at the end.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size

@@ -79,7 +79,7 @@ class InputPublisher:
                 else:
                     self._follow_input()
                 if self._may_go_on():
-                    self._repeat(self._compare_failures)
+                    self._repeat(self._update_skip_list)
         self.is_done = True
 
     def _may_go_on(self) -> bool:
@@ -95,9 +95,11 @@ class InputPublisher:
             is_complete = self._given.wait_until_complete(PAUSE_S)
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
-    def _compare_failures(self) -> None:
-        """Check which of a batch job's previously failed items are still in this process's input. Tell the server, so
-        that those items are retried.
+    def _update_skip_list(self) -> None:
+        """Update the server's list of failed items that this rerun of a batch job will skip.
+
+        An item that failed earlier stays off the list if the user has supplied it to this process
+        again. The job then retries it.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []

@@ -138,10 +138,10 @@ def read_block(
 
 
 def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable[[], bool]) -> bool:
-    """Append chunks of a batch job's input lines to a record on the server. Return whether anything was written.
+    """Upload input lines of a batch job that the server does not have yet. Return whether anything was written.
 
-    ``missing`` yields the chunks, and ``opened`` is the write handle for the record. Stop early if
-    ``may_go_on()`` returns False.
+    ``missing`` yields the lines in chunks. Each chunk is appended through ``opened``, a write handle for the job's
+    stored input. Stop early if ``may_go_on()`` returns False.
     """
     before = published = PublishedInput.load(opened.value)
     for block in missing:
@@ -170,9 +170,10 @@ def _differing(
 def _missing(
     records: JobRecords, state: JobState, partition: int, published: PublishedInput, given: JobInput
 ) -> Iterator[list[JobItem]]:
-    """Yield lists of the input lines that the server still lacks for one ``partition`` of a batch job.
+    """Yield, in chunks, the input lines that still have to be uploaded for one ``partition`` of a batch job.
 
-    ``given`` holds the lines that the user supplied. ``published`` describes what has been uploaded so far.
+    ``given`` holds all lines that the user supplied. ``published`` says how many chunks are on the server already.
+    Those are read back through ``records`` and ``state``, and their lines are left out.
     """
     numbers = range(1, published.blocks + 1)
     known = (bytes.fromhex(one.id) for n in numbers for one in read_block(records, state, partition, n)[1])

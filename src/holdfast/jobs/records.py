@@ -255,8 +255,10 @@ class JobRecords:
         return self.client.lock(f"each:{what}:{self.job}", ttl_s=self.ttl_s)
 
     def input_cell(self, state: JobState, partition: int) -> Cell:
-        """Return a handle to the server's key-value record that holds the input items of one ``partition`` of a batch
-        job. Each entry holds a block of items.
+        """Return a handle for reading and writing a batch job's input on the server.
+
+        The input is split into partitions, and the handle covers only ``partition``. Its items are stored in
+        blocks, one block per key.
         """
         return self.client.cell(self._input_name(state, partition))
 

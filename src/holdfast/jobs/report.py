@@ -37,7 +37,7 @@ class JobSettings:
 
     def __post_init__(self) -> None:
         if self.workers < 1:
-            raise Misuse(f"a process that runs a job must have 1 worker or more, not {self.workers}")
+            raise Misuse(f"workers (the number of items to run at once) must be 1 or more, not {self.workers}")
         if self.retry < 0:
             raise Misuse(f"retry (the number of times to retry a failed item) must be 0 or more, not {self.retry}")
         if self.again and self.retry_dead:

@@ -85,10 +85,10 @@ class PartitionCounters(NamedTuple):
         return json.dumps(self).encode()
 
     def dead(self, retrials: int) -> int:
-        """Return the number of failed items, or 0 if they are about to be retried.
+        """Return how many items have failed and will not run again.
 
-        ``retrials`` counts the user's "retry all" requests. A retry is due if it differs from ``self.retrial``,
-        the number already handled.
+        ``retrials`` is how often the user has asked to retry all failed items. ``self.retrial`` is how many of those
+        requests were handled. If the two differ, every failed item will run again, so the result is 0.
         """
         return self.failed if self.retrial == retrials else 0
 

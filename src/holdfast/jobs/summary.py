@@ -37,6 +37,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # `summary.failures` is full, and `unlisted` cannot grow, so the loop has nothing left to do.
+                # The report has no room for more failures. Reading on would only serve to count the items that this run
+                # left out, and there are none.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

@@ -39,10 +39,11 @@ POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Wait until a background thread has read the first item of a stream, such as stdin, into the buffer ``given``.
-    Then give that thread a little time to read the rest.
+    """Wait until a batch job's first input item has arrived, and then briefly for the rest.
 
-    Return early at the end of the input, or if ``is_interrupted()`` is true. ``tell`` notifies the user of a long wait.
+    A background thread reads the items, for example from stdin, and collects them in ``given``.
+
+    Return early if the input ends or ``is_interrupted()`` is true. ``tell`` notifies the user of a long wait.
     """
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):

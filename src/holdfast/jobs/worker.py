@@ -58,8 +58,8 @@ class ItemRunner:
     ) -> None:
         self.is_unused = True  # True until the user's command is first run.
         self.earlier = EarlierFailures()
-        # A batch job can stop because its command failed for an input item. This maps the ids of such items to their
-        # exit codes, until they are saved on the server.
+        # Maps item id to exit code, for each input item whose failure aborted the batch job. An entry is removed when
+        # it is saved on the server.
         self.stopped_by: dict[str, int] = {}
         self._records = records
         self._command = command
@@ -129,9 +129,10 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether to run the work item ``item`` now.
+        """Return whether a batch job should run ``item`` now. Only an item that failed in an earlier run can get False.
 
-        Before returning False, either put the item back in the queue for later, or record it as failed.
+        This method requeues such an item while its retry is undecided. If it will not be retried, this
+        method records it as failed.
         """
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:

@@ -164,7 +164,7 @@ def _create(folder: Path, who: str) -> tuple[Path, int]:
         except FileExistsError:
             continue
     raise FileExistsError(
-        f"{folder} already has too many files (99,999) with recorded events of the process {who}: use a new folder"
+        f"{folder} already has too many files (99,999) named after the process {who}: record the test in a new folder"
     )
 
 

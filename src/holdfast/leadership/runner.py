@@ -123,12 +123,12 @@ class LeaderRunner:
         try:
             self._tell(f"now leading {self._name} (token {term.token})")
             self._manager.tell(status=f"leading, token {term.token}", stands_by=False)
-            may_run = self._holds_off(term)
+            may_run = self._wait_out_crashed_leader(term)
             if may_run:
                 code = self._keep_running(term)
         finally:
-            # After a leader crashes, its successor must wait for the orphaned processes to end. If we were that
-            # successor and did not finish waiting, pass the duty on: `silently` makes our exit look like a crash too.
+            # If the previous leader crashed, its child processes may still be running. If we did not finish waiting for
+            # them, the next leader must wait too. It only waits after a crash, so make our exit look like one.
             self._give_up(term, silently=bool(term.silent) and not may_run)
         self._signals.raise_if_stopped()
         if code is None and term.request is not None:
@@ -155,11 +155,11 @@ class LeaderRunner:
             return None
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
-    def _holds_off(self, term: LeadershipTerm) -> bool:
-        """Pause after winning a leader election, if the previous leader crashed. This gives its orphaned child
-        processes `RestartPolicy.hold_off_s` seconds to end.
+    def _wait_out_crashed_leader(self, term: LeadershipTerm) -> bool:
+        """Wait `RestartPolicy.hold_off_s` seconds if the election's previous leader crashed. The processes that it
+        started may still be running, and need time to end.
 
-        Return True to go ahead, or False if this process should no longer be the leader.
+        Return True if this process may now start its work, or False if it should no longer be the leader.
         """
         if self._policy.hold_off_s and term.silent:
             self._tell(

@@ -102,8 +102,8 @@ class LeadershipTerm:
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
         """Publish the leader's ``state``, such as "running", for other processes to see.
 
-        ``step`` is a progress message for the log of the leader's startup. ``serves`` marks the last step of the
-        startup: future calls publish only ``state``.
+        While the leader is starting up, also add the progress message ``step`` to its log. Pass ``serves=True`` when
+        startup is complete. Later calls then ignore ``step``.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves

@@ -159,7 +159,7 @@ class Anchor(Placement):
         if not all(map(is_whole, gone)) or sorted(gone) != empty:
             raise Misuse(
                 f"the saved AnchorHash state is not valid: 'removed' is {shown(removed)}, but must list the "
-                f"indexes of the removed nodes in the order of their removal; those indexes are {empty}"
+                f"indexes {empty} of the removed nodes, in the order of their removal"
             )
         super()._restore(names, nodes)
         if gone and nodes:
@@ -177,10 +177,12 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return how many of `size` servers to keep in the list. `gone` has the indexes of removed servers, in order of
-        # removal. For example, `_used([4, 3, 0], 5)` is 3.
+        # Return the length of a list of `size` servers after trimming removed servers off its end. `gone` has
+        # their indexes, in order of removal. For example, `_used([4, 3, 0], 5)` is 3: slots 4 and 3 are trimmed,
+        # and slot 0 stays as a gap.
         for slot in gone:
-            # Trim only while servers were removed from the end of the list. Doing so moves no key to another server.
+            # Stop at the first removal that was not from the end of the list. Trimming the earlier ones
+            # moves no key to another server.
             if slot != size - 1:
                 break
             size -= 1

@@ -188,8 +188,8 @@ class Placement(PlacementView):
         algorithm = algorithm_in(data)
         if algorithm != cls.algorithm:
             raise Misuse(
-                f"{cls.__name__} reads only the algorithm {cls.algorithm!r}; use placement.from_dict to load "
-                f"this data, whose algorithm is {shown(algorithm)}"
+                f"{cls.__name__} can load only data saved with the algorithm {cls.algorithm!r}, not "
+                f"{shown(algorithm)}: use placement.from_dict instead"
             )
         fields = checked_fields(
             data, "a placement's data", "version", "algorithm", "hash", "nodes", *cls.options, *cls.history

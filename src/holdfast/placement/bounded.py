@@ -194,7 +194,8 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The servers have changed, so force a rebalance. Any number of keys is below `sys.maxsize`.
+            # The servers have changed, so the keys must be rebalanced. Set the threshold so high that any number of
+            # keys triggers a rebalance.
             self._rebalance_at_or_below = sys.maxsize
         return placement
 

@@ -84,7 +84,7 @@ def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None,
     if sorted(name for name in names if name is not None) != sorted(nodes):
         raise Misuse(
             "cannot load the saved consistent-hashing configuration: its list 'slots' must contain each node "
-            "once, and nothing else but null"
+            "once; any other entries must be null"
         )
     return names
 

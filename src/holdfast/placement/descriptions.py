@@ -62,6 +62,6 @@ def loser(step: Step) -> str:
     """Return the name of the server that hands over keys to another server in ``step``,
     one step of a data migration.
     """
-    # A migration step copies keys from the server `source`. It may then delete them from the server `drop`, which
-    # can be a different replica.
+    # Any replica can be the `source` of a copy, and it may well keep its keys. The server that gives them up
+    # is `drop`, if there is one.
     return step.source if step.drop is None else step.drop

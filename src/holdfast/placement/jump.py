@@ -43,8 +43,8 @@ def walk(key_hash: int, slots: int) -> Iterator[int]:
 
     ``key_hash`` is the key's hash. The servers are numbered from 0 to ``slots`` - 1.
     """
-    # The loop below runs jump consistent hashing once for a key's first choice of server, again for its second choice,
-    # and so on. Later runs never change earlier choices, so adding a replica does not move the existing ones.
+    # Run jump consistent hashing once per position in the ranking. Later runs never change earlier positions, so asking
+    # for one more replica does not move the existing ones.
     inserted: dict[int, int] = {}
     begin, end = 0, min(4, slots)
     while begin < slots:

@@ -132,12 +132,13 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
         return ()
     stay = [name for name in old if name in new]
     left = [name for name in old if name not in new][: len(came)]
-    # Each new replica of a key may replace an old one, which is then deleted. Those that replace none (None) go first,
-    # while all old replicas can still be read.
+    # Pair each new replica with the old replica to delete after copying, or with None. Put the Nones first, so that
+    # those copies are made while all old replicas still exist.
     drops: list[str | None] = [*[None] * (len(came) - len(left)), *left]
     moves: list[Move] = []
     for target, drop in zip(came, drops, strict=True):
-        # Prefer to copy the key from a server that keeps it. The other servers are about to delete it.
+        # Prefer to copy from a server that is in both the old and the new set of replicas. The other old
+        # replicas are about to be deleted.
         sources = stay or ([drop] if drop is not None else left)
         # If possible, copy the key from a server in the same availability zone as the target.
         zone = zones.get(target)

@@ -348,7 +348,10 @@ def _read_step(number: int, data: Mapping[str, Any], ranges: bool) -> Step:
             return RangeStep(number, source, target, drop, _read_hash(data["first"]), _read_hash(data["last"]))
         keys = tuple(_read_key(key) for key in data["keys"])
     except ValueError as wrong:
-        raise Misuse(f"invalid data for Plan.from_dict(): step {number} has an invalid hash or key: {wrong}") from None
+        raise Misuse(
+            f"invalid data for Plan.from_dict(): step {number} has an invalid hash or key in its description of "
+            f"the data to move: {wrong}"
+        ) from None
     return KeyStep(number, source, target, drop, keys)
 
 

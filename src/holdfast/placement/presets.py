@@ -116,8 +116,8 @@ class Ketama(_Circle):
         if self._count == 100:
             if any(node.weight != 1 for node in nodes.values()):
                 raise Unsupported(
-                    "ketama with points=100 supports no weights: remove the weights from the nodes, or use "
-                    "points=160 (points on the hash ring per node)"
+                    "ketama with points=100 supports no weights, because it gives every node exactly 100 "
+                    "points on the hash ring: remove the weights from the nodes, or use points=160"
                 )
             return [100] * len(nodes)
         total = _single(sum(node.weight for node in nodes.values()))
@@ -159,7 +159,10 @@ class EnvoyRing(_Circle):
 
     @property
     def max_size(self) -> int:
-        """The maximum number of points on the hash ring. Rounding may add a few."""
+        """The configured maximum size of the hash ring, as a number of points (virtual nodes).
+
+        The actual ring may be slightly larger, because each node's share is rounded to whole points.
+        """
         return self._sizes[1]
 
     def _hasher_of(self, hash: str) -> Hasher | None:

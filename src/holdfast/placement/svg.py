@@ -145,7 +145,10 @@ class Canvas:
     def ribbon(
         self, left: tuple[float, float], right: tuple[float, float], height: float, paint: str, hover: str
     ) -> None:
-        """Draw a curved band between two points."""
+        """Draw a curved band from the point ``left`` to the point ``right``, like a flow in a Sankey diagram.
+
+        ``paint`` holds the SVG attributes that colour the band. ``hover`` is its tooltip.
+        """
         (x, y), (x2, y2) = left, right
         middle = (x + x2) / 2
         path = (

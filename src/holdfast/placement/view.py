@@ -97,8 +97,8 @@ class PlacementView(Lookup):
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
             raise Misuse(
-                f"n must be from 1 to {left}, not {shown(n)}: n is the number of nodes to return for the key, "
-                f"and the number of nodes{without} is {left}"
+                f"n must be from 1 to {left}, not {shown(n)}: ask for at least one node for the key, and at "
+                f"most the number of nodes{without}, which is {left}"
             )
         return list(islice(self._preference(table, table.hash(key), excluded), n))
 

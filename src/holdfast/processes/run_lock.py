@@ -131,10 +131,10 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire this lock in shared mode by the deadline ``until``. Return the lease and fencing token.
+        """Acquire this readers-writer lock as a reader by the deadline ``until``. Return the lease and fencing token.
 
-        A mutex keeps writers out during this call. If the mutex is lost midway, return None;
-        the caller should try again.
+        A reader briefly holds the writers' mutex while it registers, to keep writers out. Return None if that mutex is
+        lost midway; the caller should then try again.
         """
         assert self._share is not None
         lease = self._take(self._lock, until)
@@ -179,14 +179,16 @@ class RunLock:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # A parent process that holds the lock passes its token down in HOLDFAST_TOKEN. But a leader election sets that
-        # variable too, so also check the holder's process ID.
+        # An outer `holdfast run` passes its token down in HOLDFAST_TOKEN. A match alone proves nothing, since the value
+        # could come from a leader election. So check that the holder's PID is one of our ancestors.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _is_busy_only_briefly(self) -> bool:
-        """Return whether a reader can expect to get this readers-writer lock in a moment.
+        """Return whether this readers-writer lock is busy only because other readers are acquiring it,
+        which takes just a moment.
 
-        That is so if no writer holds or wants the lock, and no reader is held up by the limit on the number of readers.
+        Return False if a writer holds or wants the lock, or if a reader is waiting because the maximum
+        number of readers is reached.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

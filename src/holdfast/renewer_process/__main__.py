@@ -49,7 +49,9 @@ class SharedLease(NamedTuple):
 
     @property
     def due(self) -> float:
-        """The time at which this backup process should renew the lease, if the main program has not done so by then."""
+        """The time at which the helper process should step in and renew this lease, if the main program
+        has not renewed it by then.
+        """
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 
 

@@ -73,8 +73,8 @@ class RenewerProcess:
             if row >= ROWS:
                 if not self._warned_full:
                     log.warning(
-                        "this client holds more than %d leases: if this program stalls, holdfast can keep "
-                        "only that many alive, and the rest may expire",
+                        "this client holds more than %d leases, the limit of the background process that "
+                        "renews them if this program stalls: the rest may expire during a stall",
                         ROWS,
                     )
                     self._warned_full = True

@@ -155,8 +155,8 @@ class ThreadMailbox:
 class _Background(threading.Thread):
     """A thread started by holdfast, as opposed to one of the application's threads.
 
-    holdfast checks for this type when it picks a waiting thread to read from the lock server. Only
-    application threads get that job.
+    An application thread that is waiting for a lock may be used to read the server's notifications for all threads.
+    Threads of this class are never used for that.
     """
 
 

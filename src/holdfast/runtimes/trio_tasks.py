@@ -76,8 +76,8 @@ class BlockCanceller:
         self._scope.cancel()
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Leave the trio cancel scope around a block of code that a lease protects. Return whether the block was
-        cancelled because the lease was lost.
+        """Exit the trio cancel scope when the guarded block of code has ended. Return whether the block was cancelled
+        because its lease was lost.
 
         ``error`` is the exception with which the block ended, or None. It may be an exception group that
         contains the cancellation.

@@ -130,10 +130,10 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Ask the lock server to notify us when something in the status report ``view`` changes,
-        such as an election's leader.
+        """Update our subscriptions to the lock server's change notifications, to match the status report ``view``.
 
-        Only the items in ``view.announcing`` support this. Cancel all other subscriptions.
+        ``view.announcing`` lists the items that can send notifications, such as elections. Subscribe to those, and
+        unsubscribe from items that are no longer listed.
         """
         if not self._session.engine.capabilities.signals:
             return

@@ -97,11 +97,11 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the locks of partitioned jobs that a search for the name ``prefix`` has missed.
-    ``fleet`` is the search result.
+    """Yield the per-partition locks of the jobs in the search result ``fleet``, if the search
+    for ``prefix`` missed them.
 
-    For example, searching for "partitions:mail" finds the job "mail", but not its locks, which are named
-    "partition:mail/0" and so on.
+    A job's locks are named differently from the job. For example, the prefix "partitions:mail" matches the job "mail",
+    but not its lock "partition:mail/0".
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

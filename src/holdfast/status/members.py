@@ -58,8 +58,9 @@ class LeaseLengths:
         longest, _ = self._seen[claim.id]
         if not self._shows_renewals:
             return claim.remaining_s
-        # Estimate the lease's TTL as the most time ever seen left on it (`longest`). That may be far too low until we
-        # have seen a renewal. Until then, also consider the time left on similar leases (`beside_s`).
+        # The server reports only the time left on a lease, so take the most ever seen as its TTL. Before we have seen a
+        # renewal, that may be far too low. Other members probably use the same TTL, so also consider the most time left
+        # on their leases, `beside_s`.
         return longest if claim.id in self._renewed else max(longest, beside_s)
 
     def keep(self, ids: set[str]) -> None:

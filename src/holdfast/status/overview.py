@@ -123,13 +123,14 @@ async def gather(
 ) -> Overview:
     """Fetch a status report on the locks, leader elections and groups whose names start with ``prefix``.
 
-    ``prefix`` may include the kind, as in ``election:night``. An election or partitioned job that is named in full like
-    this is looked up even if nobody takes part.
+    ``prefix`` may include the kind, as in ``election:night``. If it is the complete ``kind:name`` of an election or
+    partitioned job, that one is looked up even if nobody takes part.
 
     ``most`` limits the number of locks, keeping those with the most waiters. ``patience_s`` is the timeout of each
     request; exceeding it raises `Unavailable`.
 
-    ``lengths`` learns the TTLs of leases over time. When polling, pass the same object on every call.
+    ``lengths`` estimates each lease's TTL from the results of earlier calls. When polling, pass
+    the same object every time.
     """
     return await look_at(session, await find(session, prefix, most, patience_s), prefix, lengths, patience_s)
 
@@ -144,8 +145,8 @@ async def look_at(
     """Fetch a status report on ``found``, the locks and leader elections that a search for
     the name ``prefix`` returned.
 
-    ``patience_s`` is the timeout of each request. ``lengths`` is an object that learns the TTLs of leases over
-    time; reuse it when polling.
+    ``patience_s`` is the timeout of each request. ``lengths`` estimates each lease's TTL from the results of earlier
+    calls. When polling, pass the same object every time.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)

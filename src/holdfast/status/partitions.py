@@ -142,8 +142,10 @@ def summarize(
 
 
 def _member_name(claim: ClaimView) -> str:
-    """Return the name under which a worker process is assigned its share of a workload. ``claim`` is the entry that the
-    worker registered on the lock server.
+    """Return the name of a worker in a group that shares partitioned work. Partitions are
+    assigned to workers by this name.
+
+    ``claim`` is the worker's membership record on the lock server.
     """
     with contextlib.suppress(HoldfastError):
         # The payload may come from another version of holdfast, in a format that this version cannot read. Use

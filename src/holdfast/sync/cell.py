@@ -116,12 +116,14 @@ class OpenCell(StaysInProcess):
             return drive(cells.put(self._session, self._opening, value, changes))
 
     def set(self, key: str, value: bytes, create: bool = False) -> bool:
-        """Store ``value`` under ``key`` in this lock-protected record, and return whether it was stored.
+        """Set ``key`` to ``value`` in the dict that this cell stores on the server. Return
+        whether the value was written.
 
-        By default, an existing value is overwritten. ``create=True`` means "create only": if the key exists, nothing
-        changes and the result is False.
+        An existing key is overwritten, unless you pass ``create=True``. In that case it keeps its
+        value, and the result is False.
 
-        Raises the same errors as `put`.
+        Like `put`, raises `StaleToken` if another writer has taken over, and `Unavailable` or `OutcomeUnknown` if
+        the server does not answer.
         """
         return self.put(changes=[cells.entry(key, value, create)])[0]
 

@@ -63,8 +63,8 @@ class Lock:
     def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        For ``with my_lock:``, ``block`` is ``my_lock``. It is saved with the lease, so that ``__exit__``
-        knows which lease to release.
+        ``block`` is the object on which a ``with`` statement was entered, if any. The lease is recorded with
+        that object, so that its ``__exit__`` releases the right lease.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None

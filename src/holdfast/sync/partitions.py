@@ -201,8 +201,10 @@ class PartitionLease(Lease):
         self._share.report_load(self.partition, self._claim_state, load)
 
     def _open(self) -> cells.CellOpening:
-        """Return a handle for saving checkpoints while this lease is held. Only the first
-        call contacts the lock server.
+        """Return a handle for reading and writing this partition's checkpoint, the progress that its
+        owner saves on the server.
+
+        Only the first call contacts the server.
         """
         self._session.refuse_fork()
         if self._opened is None:

@@ -51,8 +51,8 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # Holdfast's SIGTERM handler is garbage-collected when the application replaces it. Arrange to reinstall it when
-        # the application removes its own handler.
+        # This object is holdfast's SIGTERM handler, so Python frees it when the application installs a handler of its
+        # own. Watch that new handler, and reinstall holdfast's once it is removed.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
@@ -73,8 +73,8 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 def _install(_: object = None) -> None:
     """Install a SIGTERM handler that releases this process's locks before it exits.
 
-    If the program has its own handler, leave it in place, and try again once it is removed. The unused argument lets
-    this function serve as a `weakref` callback.
+    If the program has its own handler, leave it in place and keep a weak reference to it. When that handler is removed
+    and freed, `weakref` calls this function again, passing the unused argument.
     """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
@@ -90,10 +90,11 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Reinstall holdfast's SIGTERM handler later, when the application removes its own ``handler``.
+    """Watch the application's own SIGTERM ``handler`` through a weak reference. Once it is removed, install holdfast's
+    handler, which releases this process's locks.
 
-    For example, uvicorn removes its handler at shutdown, and then sends itself SIGTERM. Holdfast must catch that
-    signal to release its locks.
+    For example, uvicorn removes its handler at shutdown, and then sends itself SIGTERM. Without holdfast's handler, the
+    process would die holding its locks.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):

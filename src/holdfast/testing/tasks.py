@@ -147,8 +147,9 @@ class AsyncClock:
             if quiet == QUIET_ITERATIONS:
                 return
         raise TimeoutError(
-            "the simulated clock cannot advance, because tasks were still using the client after "
-            f"{MAX_ITERATIONS} iterations of the event loop"
+            "the simulated clock cannot advance until all tasks are idle, but tasks were still using the "
+            f"client after {MAX_ITERATIONS} iterations of the event loop; look for a loop that calls the "
+            "client without pausing"
         )
 
     def _next_alarm(self) -> float:

@@ -143,8 +143,8 @@ class Clock:
         """Let simulated time advance while a test waits for a worker thread. Wrap
         ``thread.join()`` in this context manager.
 
-        The worker must tell the clock when it runs, through the yielded object: ``begin_wait()`` at its start,
-        and ``post()`` at its end.
+        It yields a mailbox with one message in it. The test counts as idle only while that mailbox is empty. So the
+        worker must empty it with ``begin_wait()`` when it starts, and ``post()`` a message when it ends.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))
@@ -211,8 +211,8 @@ class Clock:
 
     @contextlib.contextmanager
     def _move(self) -> Generator[None]:
-        """Reserve the simulated clock for the duration of a ``with`` block, so that only the calling thread advances
-        it. Wake all waiting threads when the block ends.
+        """Mark the simulated clock as being advanced by the calling thread, until the ``with`` block ends. Other
+        threads that want to advance it wait, and are woken at the end.
         """
         self._moving = True
         try:

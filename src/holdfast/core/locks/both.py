@@ -42,7 +42,8 @@ async def release_unused(lease: LeaseBase) -> None:
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # This lock has `sticky=True`, so `release()` normally returns at once, without contacting the server.
+        # No timeout is needed here. With the option `sticky=True`, the client keeps the lease for reuse, so `release()`
+        # normally does not contact the server.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -135,8 +136,8 @@ async def acquire(
                 lease = held.top(spec.key)
             await _undo(session, old, lease)
             raise
-        # We failed to get both the other library's lock (`old`) and the holdfast lock (`lease`), so release them. Every
-        # try must start with `old`, or two clients could deadlock.
+        # We need two locks at once, and at least one is missing. Release whatever we hold. A retry must take the other
+        # library's lock, `old`, first again, or two clients could deadlock.
         await _undo(session, old, lease)
         if lease is None:
             return None
@@ -153,17 +154,17 @@ def last(session: Session, spec: LockSpec) -> PairedLease | None:
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Remove a `Both` lock from the list of locks that the current thread or task holds. A `Both` combines a holdfast
-    lock with another library's lock.
+    """Record that the current thread or task no longer holds a pair of locks: one from holdfast
+    and one from another library.
 
-    Return the two leases as a pair, for the caller to release. Raises `Misuse` if the lock is not held.
+    Return the pair, which the caller must then release. Raises `Misuse` if the pair is not held.
     """
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
     except KeyError:
         raise Misuse(
-            f"cannot release the lock pair Both(old, {spec.turnstile.address}): this thread or task does not "
-            "hold both locks"
+            f"cannot release {spec.turnstile.address} and the lock that Both() combines it with: this thread "
+            "or task does not hold both locks"
         ) from None
     return pair
 
@@ -226,8 +227,8 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
             await release_unused(lease)
     finally:
         try:
-            # Try the release in the current thread first, because some lock libraries let only the holding thread
-            # release a lock. A retry after an interrupt may run in another thread.
+            # Release the other library's lock in the current thread, because some libraries let only the holding thread
+            # do so. If Ctrl-C or a cancellation interrupts this call, it is retried below, possibly in another thread.
             await undo()
         except BaseException as error:
             interrupt, begun = error, False
@@ -250,13 +251,13 @@ def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -
     """
     if old.marked:
         log.warning(
-            "the lock pair Both(old, new) could not release the lock 'old', and will try again: %s",
+            "could not release the first of the two locks passed to Both(), and will try again: %s",
             error,
         )
         session.runtime.spawn(_repeat_undo(session, old), "holdfast-old-lock")
     else:
         log.warning(
-            "the lock pair Both(old, new) could not release the lock 'old', which may still be held: %s",
+            "could not release the first of the two locks passed to Both(), so that lock may still be held: %s",
             error,
         )
 
@@ -277,7 +278,7 @@ def check_pair(old: Any, new: Any) -> None:
     Raise `Misuse` if ``new`` is reentrant, or if both are the same lock.
     """
     if new._spec.reentrant:
-        raise Misuse("the lock pair Both(old, new) cannot be reentrant: create the lock 'new' without reentrant=True")
+        raise Misuse("the second lock passed to Both() cannot be reentrant: create that lock without reentrant=True")
     if type(old) is type(new) and old._client is new._client and old._spec.key == new._spec.key:
         raise Misuse(
             f"Both() needs two different locks, but old and new are the same lock, {new!r}: acquiring it twice "

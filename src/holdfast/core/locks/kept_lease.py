@@ -109,8 +109,8 @@ class KeptLease:
     __slots__ = ("_forget", "_session", "batch_s", "claim_state", "key", "queue", "user", "was_kept", "yield_at")
 
     def __init__(self, session: Session, key: str, forget: Callable[[KeptLease], None]) -> None:
-        """Start to track the lock ``key``, whose lease the client will reuse from one acquisition to
-        the next to save round trips.
+        """Set up the client's state for the lock ``key``. To save round trips, the client will keep this lock on the
+        server between the application's uses of it.
 
         ``forget`` is a callback that discards this object. It is called once the client has no
         lease and nobody uses the lock.
@@ -228,14 +228,14 @@ class KeptLease:
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
         """Clean up after ``use``, a failed or cancelled attempt to acquire a lock.
 
-        The attempt may still hold the lock on the server, or be queued for it. If the caller must undo that, return the
-        attempt's lock request. Otherwise return None.
+        If the attempt leaves a lock request that this client cannot reuse, return that request. The caller must
+        withdraw it from the server. Otherwise return None.
         """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # The interrupted `acquire()` may have moved the lease from `self.claim_state` to `use.claim_state`.
-                # Look in both places, so that the lease is not leaked.
+                # `use` is the record of an interrupted `acquire()` call. That call may already have taken the lease out
+                # of `self.claim_state`. Look for the lease in `use` too, or it would leak.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -276,10 +276,10 @@ class KeptLease:
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Schedule a sticky lock to be released on the server, so that other clients can get it. For speed, such a lock
-        stays held there after the application releases it.
+        """Schedule the release of a lock that this client still holds only for fast reuse, so
+        that other clients can get it.
 
-        The scheduled release is skipped if the application is using the lock again by then.
+        The release is skipped if the application is using the lock again by then.
         """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

@@ -87,8 +87,8 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
     """Choose how to wait for the lock ``spec``, for example by queueing or by polling.
 
-    Raises `Misuse` if the caller already holds the lock and would deadlock. If the caller is ``acquire()`` with a
-    timeout, the error is `AcquireTimeout` instead.
+    Raises `Misuse` if the current thread or task already holds the lock and would deadlock. For an ``acquire()`` call
+    with a timeout, that error is `AcquireTimeout` instead.
     """
     held = session.held_leases
     own = held.leases(spec.key)
@@ -96,8 +96,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # The caller is about to wait for a lock that it already holds. That is not a deadlock if its current lease will
-    # expire and free the lock, for example with renewal turned off.
+    # This thread or task is asking for a lock that it already holds. Outside a `with` statement, let it wait if its
+    # first lease will expire, for example with renewal turned off. The expiry frees the lock, so there is no deadlock.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -144,7 +144,8 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
     if lease._session is not session:  # pyright: ignore[reportPrivateUsage]
         lease._session.refuse_fork()  # pyright: ignore[reportPrivateUsage]
         raise Misuse(
-            "this lease belongs to another client; call cell(name).open(lease) on the client that acquired the lease"
+            "cannot open the cell: this lease belongs to another client; get the cell and the lease from the "
+            "same client"
         )
     return lease._held_claim_state()  # pyright: ignore[reportPrivateUsage]
 
@@ -261,7 +262,7 @@ class LeaseBase(OneInProcess):
 
 
 async def wait_lost(session: Session, claim_state: ClaimState, timeout_s: float | None) -> bool:
-    """Wait until a lease ends or ``timeout_s`` seconds have passed. Return whether the lease was lost."""
+    """Wait until a lease is released or lost, for at most ``timeout_s`` seconds. Return True only if it was lost."""
     until = deadline(session.runtime, timeout_s)
     mailbox = session.runtime.mailbox()
     claim_state.end_mailboxes.append(mailbox)
@@ -330,8 +331,8 @@ def parse_detached(session: Session, text: str) -> ClaimState:
         raise Misuse("attach() takes the text that Lease.detach() returned, unchanged") from None
     if identity != session.engine.identity:
         raise Misuse(
-            f"cannot attach the lease: it belongs to another engine ({identity}), not to this client's engine "
-            f"({session.engine.identity})"
+            f"attach() cannot take over this lease: it belongs to another engine ({identity}), but this "
+            f"client is connected to {session.engine.identity}"
         )
     claim = Claim(claim_id, weight, ttl_s, session.runtime.inbox)
     claim_state = ClaimState(

@@ -24,9 +24,10 @@ _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEY
 
 
 class CalledFunction(NamedTuple):
-    """A description of a function that is decorated with a lock, used to look up the arguments of each call by name.
+    """A function that is decorated with a lock, together with its signature. The signature lets us look up a call's
+    arguments by name, to fill in a lock name such as ``invoice:{invoice_id}``.
 
-    It holds the function, its signature, and any arguments that were already bound, as by `functools.partial`.
+    ``args`` and ``keywords`` are arguments that were already bound, as by `functools.partial`.
     """
 
     function: Callable[..., Any]

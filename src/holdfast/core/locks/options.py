@@ -161,8 +161,8 @@ def _checked(engine: Capabilities, turnstile: Turnstile, weight: int, options: d
     batch_s = spec.batch_s
     if batch_s is not None and not (spec.sticky and _is_number(batch_s) and 0 <= batch_s < math.inf):
         raise Misuse(
-            f"batch_s={shown(batch_s)} is not allowed: this lock option needs both sticky=True and a finite "
-            "value of 0 seconds or more"
+            f"batch_s={shown(batch_s)} is not allowed: check that the lock has sticky=True, and that batch_s "
+            "is a finite number of seconds, 0 or more"
         )
     check_payload(spec.payload)
     return spec

@@ -40,9 +40,10 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire the lock ``spec`` from the client's cache of leases, without contacting the server.
+        """Try to acquire the lock that ``spec`` describes by reusing a cached lease, without contacting the server.
+        Return whether that worked.
 
-        On success, store the lease in ``use`` and return True. Return False if the cached lease is missing, in use,
+        ``use`` is the record of this acquisition, and receives the lease. Reuse fails if the lease is missing, busy,
         about to expire, or due to be released for another client.
         """
         with self.session.mutex:

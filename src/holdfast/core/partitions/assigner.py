@@ -104,8 +104,8 @@ class Assigner(PartitionObserver):
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # When a worker process leaves, its work is reassigned after a grace period. Our list of workers is
-            # outdated, so we cannot yet tell when that will be. Set no timer for now.
+            # When a worker process leaves, its work is reassigned after a grace period. We have not yet read the latest
+            # assignment of work, which says who has left. Until we have, nothing is due.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
@@ -191,9 +191,10 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
-        """Save ``assignment``, the table of which worker process does which work, on the server.
+        """Save ``assignment``, the table of which worker process does which work, on the server. ``opening`` is
+        the handle for writing it.
 
-        With many workers, each worker's row is also saved under its own key. Return True in that case.
+        Return True if there are so many workers that each one's row was also saved under its own key.
         """
         # With many workers, it is wasteful for each one to download the whole table of work assignments. So also save
         # each worker's row under its own key.
@@ -287,11 +288,12 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change one worker process's settings, such as how large a share of a workload it wants. Then redistribute the
-    workload, and return the new assignment.
+    """Change one worker process's settings, such as how large a share of the workload ``turnstile`` it wants. Then
+    redistribute the workload, and return the new assignment.
 
-    ``turnstile`` identifies the workload. ``change`` maps the old settings to the new ones. ``last`` serves as the old
-    settings if the server has none.
+    ``change`` takes the worker's stored settings and returns the new ones. If none are stored, it is given ``last``.
+
+    ``ttl_s`` is the TTL of the lock that guards the update. ``why`` is a reason to record in the assignment's history.
     """
 
     def preferring(known: Assignment) -> Assignment:

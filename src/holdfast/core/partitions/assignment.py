@@ -127,7 +127,8 @@ class Assignment:
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy in which one worker has a new ``preference``, for example a wish for less work.
+        """Return a copy of this assignment of work, with one worker's ``preference`` replaced. A preference says how
+        large a share the worker wants, and which partitions it refuses.
 
         No work moves until the next rebalancing.
         """
@@ -237,8 +238,8 @@ class Assignment:
             Preference(member, weight, tuple(declined)) for member, weight, declined in fields.get("preferences", ())
         )
         history = tuple(changes.load(fields["history"]))
-        # Each load says how busy one partition of the workload is, and is stored as a 32-bit float. Round to six
-        # digits, so that 0.1 is not read back as 0.10000000149.
+        # The loads, measurements such as records per second, are stored as 32-bit floats. Round them to six digits, so
+        # that 0.1 is not read back as 0.10000000149.
         loads = tuple(
             None if one == UNREPORTED else float(f"{one:.6g}") for one in _unpacked("f", fields.get("loads", ""))
         )

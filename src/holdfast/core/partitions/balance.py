@@ -66,10 +66,10 @@ def balance(
 
 
 def counted(loads: Sequence[float | None]) -> list[float]:
-    """Return how much work to count for each partition of a workload when balancing it across workers.
+    """Return the load that the balancer should assume for each partition of a workload.
 
-    ``loads`` has the figures that the application reported. A missing figure (None) counts as the average. Even an idle
-    partition counts as a small fraction of the average.
+    ``loads`` has the application's measurements, such as records per second. A missing one (None) is replaced by the
+    average. Even an idle partition is given a small fraction of the average.
     """
     reported = [load for load in loads if load is not None]
     average = sum(reported) / len(reported)

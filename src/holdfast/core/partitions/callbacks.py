@@ -110,10 +110,11 @@ class PartitionCallbacks(Generic[L]):
             self._start_callbacks()
 
     def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions of the workload that the application has finished taking over or
-        giving up since the last call.
+        """Return the partitions whose gain or loss the application has finished handling. Each gain or
+        loss is returned only once.
 
-        The application has finished when its callback returns, or when it asks its event stream for the next event.
+        The application is told of these changes by callback, or by iterating over `events`. It has finished when the
+        callback returns, or when it asks for the next event.
         """
         # The application is shutting down from inside its own `for` loop over `events()`, so it cannot read any more
         # events. Mark them all as handled, or the shutdown would wait for ever.
@@ -143,8 +144,8 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # Note whether the application is shutting down from inside its own `for` loop over `events()`. If so, waiting
-        # for that loop would deadlock.
+        # Shutdown normally waits for the application's loop over `events()` to read the remaining events. If that very
+        # loop is calling us, the wait would deadlock. Record whether it is, so that shutdown can skip the wait.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:

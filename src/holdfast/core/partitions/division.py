@@ -92,8 +92,8 @@ def _place_refused(
     - ``present`` lists the live processes.
     - ``refusals`` maps a partition to the processes that will not take it.
     """
-    # Pick a worker that has not refused this piece of work. If that overloads it, try to move one of
-    # its other pieces elsewhere.
+    # Give the partition to the worker with the most room, among those that have not refused it. If they are all full,
+    # the loop below tries to make room by moving another partition.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir
@@ -125,7 +125,7 @@ def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list
         if not full or len(full) == len(sharing):
             break
         for n in full:
-            # Worker `n` is temporarily offline, so do not give it more work. It keeps what it already has.
+            # Worker `n` is temporarily offline, so it counts as full. It keeps the work that it has, but gets no more.
             shares[n] = owned[n]
             sharing.remove(n)
     for n in sharing:

@@ -52,8 +52,8 @@ class LoadReporter:
         # The application's latest report of how busy each partition of the workload is. The key is our lease on the
         # partition, and the value is (partition number, load).
         self._reports: dict[ClaimState, tuple[int, float | None]] = {}
-        # The leases on partitions whose load we have already sent to the server. A newly acquired partition is not here
-        # yet, so its load is always sent.
+        # This worker holds one lease per partition that it works on. Once we have told the server how busy a partition
+        # is, its lease goes in this set. A new lease is missing here, which forces a first report.
         self._stored: set[ClaimState] = set()
         self._uneven_checks = 0
 
@@ -104,8 +104,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # Always send the load of a newly acquired partition. It may look unchanged only because our copy of the
-        # server's data is outdated.
+        # Always report how busy a newly acquired partition is. `_has_changed` cannot be trusted for it, because it
+        # compares with our copy of the server's data, which may be outdated.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)
@@ -124,7 +124,8 @@ class LoadReporter:
         from or to None always counts.
         """
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
-        # A number that is missing on the server must be sent again. Older holdfast releases can drop these numbers.
+        # If the server has no measurement for one of our partitions, send it again. Older holdfast releases
+        # can drop stored measurements.
         if any((new is None) != (old is None) for new, old in pairs):
             return True
         difference = sum(abs((new or 0) - (old or 0)) for new, old in pairs)

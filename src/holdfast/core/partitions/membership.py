@@ -87,9 +87,10 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the key under which the workers of the job ``name`` register on the server. The job has ``count`` parts.
+    """Return the queue that worker processes join on the server in order to share the workload ``name``.
 
-    Raises `Misuse` for invalid arguments, and `Unsupported` if the server cannot share out jobs.
+    ``count`` is the number of partitions that the workload is split into. Raises `Misuse` for invalid arguments, and
+    `Unsupported` if the engine does not support partitions.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(

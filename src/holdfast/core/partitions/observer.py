@@ -72,8 +72,8 @@ class PartitionObserver:
         # The partitions of the workload that are assigned to this process.
         self.share: frozenset[int] = frozenset()
         self.transfers = TransferTracker(session, group.name)
-        # How much work this process wants, and which pieces of work it refuses. The server stores this too, but forgets
-        # it if the process's lease expires.
+        # This worker's settings: its weight in load balancing, and the partitions that it refuses to own. The server
+        # has a copy, but drops it if the worker's lease expires.
         self.preference = Preference("")
         self.preference_is_missing = False  # True if the server has lost its copy of `self.preference`
         # The version of our cached settings for this worker, `self.preference`. A server reply with a lower
@@ -92,8 +92,8 @@ class PartitionObserver:
         # When to poll the server next. At `_list_at`, fetch the list of processes that share the workload. At
         # `_read_at`, read how the work is divided among them. A notification can bring either time forward.
         self._list_at, self._read_at = 0.0, 0.0
-        # When the server first notified us that a worker process may have joined or left. It is reset to infinity once
-        # we have handled that change.
+        # The arrival time of the oldest unhandled notification that a worker process may have joined or left. It is
+        # infinity if there is none.
         self._signalled_at = NEVER_S
         # Normally another process redistributes the shared workload when the set of processes changes. If none has done
         # so by the time `_backup_at`, this process steps in.
@@ -114,8 +114,7 @@ class PartitionObserver:
 
     @property
     def look_at(self) -> float:
-        """The time at which to poll the server next for news about a shared workload: which processes take
-        part, and how it is divided.
+        """The time of the next poll, which asks the server which workers are running or which work each is assigned.
 
         A notification from the server can bring this time forward.
         """
@@ -222,8 +221,9 @@ class PartitionObserver:
         is_new = assignment.epoch != self._epoch
         self._note_read(assignment.epoch, len(members))
         if is_new and self._rank >= intervals.SENIORS and any(worker.id == self.member_id for worker in members):
-            # The server's reply already lists the running workers, so skip the separate query for them. The oldest few
-            # workers (`SENIORS`) still make that query, because they must react first when a worker joins or leaves.
+            # The work assignment includes a snapshot of the running workers, so use that and save a query.
+            # The oldest few workers (`SENIORS`) still query the live list, because they must react first
+            # when a worker joins or leaves.
             self._set_members(members)
             self._note_answered()
         self.known, self.share = assignment, frozenset(assignment.of(self.member_id))
@@ -254,8 +254,8 @@ class PartitionObserver:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # This worker is not in the server's list yet, so it has no work. Act as if a worker had just joined, which
-            # gets the work redistributed.
+            # The work was last divided up without this worker, so it got none. Run the handler for "a worker has
+            # joined", which gets the work divided up again.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S

@@ -45,10 +45,10 @@ class PreferenceWriter:
 
     @property
     def due_at(self) -> float:
-        """The time at which this process must next tell the server which work it accepts.
+        """The time at which this worker's list of declined partitions, or its weight, must next be sent to the server.
 
-        For example, if it declined some work for a minute, that is when the minute ends. The value is 0 if the server
-        has lost this information.
+        For example, a partition declined for a minute comes off the list when the minute ends. The value is 0, meaning
+        at once, if the server has lost these settings.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
@@ -61,8 +61,8 @@ class PreferenceWriter:
         """
         if for_s is not None and not 0 < for_s < NEVER_S:
             raise Misuse(
-                "for_s must be above 0 seconds and finite, or None to decline the partition indefinitely, not "
-                f"{shown(for_s)}"
+                "cannot decline the partition: for_s must be above 0 seconds and finite, or None for no time "
+                f"limit, not {shown(for_s)}"
             )
         reason = f"declined partition {partition}" + (f" ({why})" if why else "")
         accept_at = NEVER_S if for_s is None else self._session.runtime.now() + for_s
@@ -72,8 +72,8 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # The work is declined only until `accept_at`. A background task may have deleted that deadline during the
-            # write. Put it back, or we would decline the work for ever.
+            # This worker refuses the partition only until `accept_at`. A background task may have deleted that deadline
+            # while we awaited `_write`. Put it back, or the refusal would never end.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
@@ -100,15 +100,16 @@ class PreferenceWriter:
             await self._write(
                 lambda preference: preference, "sent its partition preferences again, because the server had lost them"
             )
-            # Assume that the server kept the settings we just sent. If two workers share a name, it keeps the settings
-            # of only one. Resending until they appear could then loop for ever.
+            # Mark this worker's settings as saved, without checking that the server kept them. If two workers
+            # have the same name, the server keeps the settings of only one. With a check, the other worker would
+            # resend its settings for ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
     async def accept_due(self) -> None:
-        """Tell the server that this process is again willing to take certain partitions of the shared workload.
+        """Tell the server that this worker is available again for partitions that it had temporarily declined.
 
-        The application can turn down a partition for a limited time. This method handles those whose time is up.
+        For example, a partition that was declined for 60 seconds is accepted again once 60 seconds have passed.
         """
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
@@ -121,7 +122,7 @@ class PreferenceWriter:
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:
-        """Update on the server how much of a shared workload this process wants, and which parts it refuses.
+        """Change this worker's load-balancing settings on the server: its weight, and the partitions that it declines.
 
         ``change`` takes the old settings and returns the new ones. ``what`` is a description to record with the change,
         for example "declined partition 3".

@@ -85,8 +85,8 @@ class ShareBase(Generic[L]):
         # The partitions of the workload that this process owns, by partition number.
         self._held: dict[int, HeldPartition[L]] = {}
         self._callbacks = PartitionCallbacks(session.runtime, turnstile.name, on_assigned, on_revoked, self._wake)
-        # True if the application has just begun to iterate over `events()`. It then still needs an event for each
-        # partition of the workload that this process already owns.
+        # True if the application has just started a loop over `events()`. That loop missed the earlier events, so we
+        # must send it one for each partition that this process already owns.
         self._stream_began = False
         self._changes = session.runtime.mailbox()
         self._changed = False
@@ -215,7 +215,7 @@ class ShareBase(Generic[L]):
         """Bring this worker process in line with its assignment: lock the pieces of work that are assigned to
         it, and give up the others.
         """
-        # Returns the time at which to do this again if no change is reported before.
+        # The return value is the time of the next `_reconcile` call. A notification can trigger that call sooner.
         runtime, assigner = self._session.runtime, self._assigner
         if self._stream_began:
             self._stream_began = False
@@ -297,8 +297,8 @@ class ShareBase(Generic[L]):
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # We could not ask the server whether we got the lock. If the session no longer tracks our lock request,
-                # no notification will tell us either. So cancel the request.
+                # The server call failed, so we do not know whether we got the lock. Notifications are delivered only
+                # for lock requests in `claim_states`. If ours is not there, cancel it rather than wait for ever.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)

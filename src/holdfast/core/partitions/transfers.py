@@ -50,14 +50,15 @@ class TransferTracker:
 
         ``moved`` lists the reassigned pieces of work, and ``assignment`` names their new owners.
         """
-        # `check` needs `opening` and `has_shares` to save the finish time. `opening` gives it write access on the
-        # server. `has_shares` says that each worker also has its own stored list of work.
+        # When the last worker has taken over its work, `check` saves that time on the server. `opening` is the
+        # handle for that write. If `has_shares` is true, the server also keeps per-worker lists of work, and the
+        # write must update their header.
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Discard the current measurement of how long it takes to move work between processes."""
+        """Stop timing the current rebalancing of work among processes, without saving a result."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:

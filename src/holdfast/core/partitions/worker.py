@@ -51,7 +51,9 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """True if this worker has neither set its own ``weight`` nor declined any work."""
+        """True if these worker settings are all at their defaults: ``weight`` is unset, and the
+        ``declined`` list has no entries.
+        """
         return self.weight is None and not self.declined
 
     def declining(self, partition: int) -> Preference:

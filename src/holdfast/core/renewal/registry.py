@@ -41,7 +41,8 @@ class ClaimRegistry(ABC):
         # Maps ids to the leases that we no longer use, but that the server may still consider held.
         self.unreleased = self._releases.claims
         self.confirm_release = self._releases.confirm
-        # These lock requests have changed and must be rescheduled. The dict serves as an ordered set.
+        # These lock requests have changed, so the time of their next lease renewal or release must be recomputed. The
+        # dict serves as an ordered set.
         self._changed: dict[ClaimState, None] = {}
         self._running = False
         self._mailbox = runtime.mailbox()

@@ -249,8 +249,8 @@ class Renewer(ClaimRegistry):
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
         """Schedule a background release of a lock that the application forgot to release.
 
-        If ``leave`` is given, it is called first. The lock is then released only if ``leave()`` returns
-        something other than None.
+        ``leave`` is an optional cleanup callback that runs first. It can return None to skip the release, for example
+        to keep the lock held for reuse.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))

@@ -35,10 +35,11 @@ class CellPut(NamedTuple):
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Make a lock's holder the only writer of a value that the lock protects. Refuse if the fencing
-    token in ``fence`` is outdated.
+    """Record a lock holder's fencing token on a stored value, so that only this holder can write the value.
 
-    ``head`` is the value's current state, or None if it is new. Return ``(reply, new state)``.
+    ``fence`` contains the token. ``head`` is the value's current state, or None if the value is new.
+
+    Return a `CellReply` and the new state. The reply is a refusal if the token is outdated.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)

@@ -121,7 +121,8 @@ def ask_each(servers: Sequence[tuple[str, Callable[[], NodeFacts]]]) -> list[Nod
             nodes.append(read())
         except HoldfastError as error:
             if not isinstance(error, ConnectionError):
-                # An error such as a wrong password helps the user more than the message that a server is down.
+                # If every server fails, raise this error rather than a generic `Unavailable`. It names a specific
+                # problem, such as a wrong password.
                 refusal = error
             nodes.append(NodeFacts(where, trouble=str(error)))
     if all(node.trouble for node in nodes):

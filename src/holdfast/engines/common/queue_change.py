@@ -18,8 +18,10 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """Three versions of the current time, used when updating a lock's queue: for expiring leases, for starting leases,
-    and for making fencing tokens.
+    """The current time, as passed to the code that updates a lock's queue.
+
+    The server's time may be only an estimate. So there is an early estimate for expiring leases, and a late one for
+    starting them. A third field is for making fencing tokens.
     """
 
     # The time used to decide which leases have expired. If the server's time can only be estimated, this is a lower
@@ -28,8 +30,8 @@ class QueueTime(NamedTuple):
     # The time from which a new lease's TTL is counted. If the current time is uncertain, this errs on the late side, so
     # that the lease cannot expire too soon.
     leases_from: float
-    # The current wall-clock time in microseconds. It becomes the next fencing token, unless an earlier
-    # token was already as high.
+    # The current wall-clock time in microseconds. Fencing tokens are timestamps: the next one is
+    # `max(token_us, previous token + 1)`.
     token_us: float
 
 
@@ -76,12 +78,12 @@ NO_TOMBSTONES: Mapping[str, Tombstone] = {}
 
 
 class QueueChange:
-    """An editable copy of a lock's queue of holders and waiters, with methods to join, leave and renew.
+    """One update to a lock's queue of holders and waiters, such as a client joining, leaving or renewing its lease.
 
-    Expired entries are left out of the copy, and the lock passes to whoever is next.
+    Every update first drops expired entries, and grants the lock to whoever is next.
 
-    When done editing, save ``after``, the new queue. Then send ``signals``, a list of (recipient, notification) pairs.
-    The recipient None means all watchers of the queue.
+    This class does no I/O. The caller must save the new queue, ``after``, and then send the notifications in
+    ``signals``. Each is a (recipient, notification) pair, where the recipient None means all watchers of the queue.
     """
 
     def __init__(

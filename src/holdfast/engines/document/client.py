@@ -72,8 +72,9 @@ class DocumentClient:
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        # `timed` is the lock's state just before we last read the database's clock. While that state is unchanged,
-        # nobody has been given a fencing token since the reading.
+        # Fencing tokens are timestamps, so a lock's first token needs an up-to-date reading of the database's clock.
+        # `timed` is a snapshot of the lock from just before our last reading. If the lock has not changed since, nobody
+        # has received a later token.
         timed: QueueState | None = None
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
@@ -83,8 +84,9 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # Fencing tokens are timestamps, and an old clock reading could make ours too low. So issue none yet,
-                # and save only an empty queue. The None makes the loop below read the clock and try again.
+                # This would be the lock's first fencing token. Tokens are timestamps, and our reading of the database's
+                # clock may be old, making the token too low. So save only an empty queue for now. The result None tells
+                # the loop below to read the clock and retry.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))

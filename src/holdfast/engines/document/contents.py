@@ -84,8 +84,8 @@ class Known(NamedTuple, Generic[S]):
         """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            # Two reads of this database record overlapped, so only the record's write counter shows which is newer. We
-            # avoid the counter otherwise, because deleting the record resets it.
+            # The two reads were concurrent, so their times do not show which saw newer data. Compare the record's write
+            # counter instead. It is only a fallback, because deleting the record resets it.
             return self.writes > other.writes
         return self.asked_at > other.asked_at
 

@@ -57,8 +57,10 @@ class Outcome(NamedTuple, Generic[S, T]):
 
 
 class Environment(NamedTuple):
-    """The settings and system functions that a database client is given, such as clocks, an id generator and
-    the database's size limit.
+    """The dependencies and limits that are passed to the code that keeps locks in a document database.
+
+    The dependencies are clocks, random numbers and ids. The limits are the database's maximum
+    document size and write rate.
     """
 
     clock: Callable[[], float]

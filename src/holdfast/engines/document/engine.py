@@ -73,8 +73,8 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # A record needs 4096 bytes of overhead, and half of the rest is reserved for other data. The value gets the
-            # other half, less a quarter for base64 encoding.
+            # Reserve 4096 bytes of each record for overhead. Half of the rest is for the value, and half for the
+            # key-value entries stored with it. Base64 turns 3 bytes into 4, so the value's limit is 1/2 * 3/4 = 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -97,9 +97,9 @@ class DocumentEngine:
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
-                # Some databases cannot tell the time, so clients must time a lease themselves to see it expire. A
-                # `nowait` caller does not stay that long. `marks` saves when it first saw the lease, so that later
-                # callers on this machine can go on timing it.
+                # If the database has no clock, a lease counts as expired only once a client has seen it go unrenewed
+                # for a whole TTL. A `nowait` call returns too soon for that. So have it store the time at which it
+                # first saw the lease. Later calls on this machine count the TTL from there.
                 marks=nowait,
             )
             return status

@@ -59,8 +59,8 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # Remember the lock, so that `_report` still handles late events for it. If we soon watch the lock again, the
-        # database may not resend them.
+        # Change events for this lock may still be in flight, so remember the lock and let `_report` handle them. If we
+        # dropped one and soon watched the lock again, the database might not send it a second time.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)

@@ -157,8 +157,9 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # The wait returned early, but the client ahead of us is still there. That happens if it never had to
-                # wait, and so took no database lock for us to block on. Sleep, to avoid a busy loop.
+                # Clients take a database advisory lock only when they have to wait, and the next client in the queue
+                # blocks on it. If the client ahead of us never waited, there is nothing to block on, and `wait` returns
+                # early. Sleep, to avoid a busy loop.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

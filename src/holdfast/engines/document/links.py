@@ -230,7 +230,7 @@ class DocumentLink:
         try:
             self._run(functools.partial(self.client.look, turnstile), LOOK_S)
         except HoldfastError as error:
-            log.debug("cannot read the queue of %s to check for changes: %s", turnstile.address, error)
+            log.debug("cannot read the queue of %s to check who holds or waits for it: %s", turnstile.address, error)
         except Exception:
             log.exception(
                 "unexpected error while reading the queue of clients that hold or wait for %s", turnstile.address
@@ -239,8 +239,8 @@ class DocumentLink:
     def _receive(self, turnstile: Turnstile, document: Document | None) -> None:
         """Handle a change event from the database for a lock's queue.
 
-        ``document`` is the new content, or None if the queue was deleted. A deletion event may be outdated without our
-        knowing, so it only triggers a fresh read.
+        ``document`` is the queue's new content, or None if the queue was deleted. A deletion event has no version
+        number, so we cannot tell whether it is stale. We therefore read the queue again after a deletion.
         """
         if document is None:
             self._look_at(turnstile)

@@ -28,9 +28,10 @@ class Pause(NamedTuple):
 
 
 class WriteTurn(NamedTuple):
-    """An instruction to wait until no other thread or task of this client is writing to the lock named ``address``.
+    """A request to take an in-process mutex before updating the database record of the lock named ``address``.
 
-    The others then wait until this lock operation ends. Taking turns only saves compare-and-swap retries, and is
+    An operation such as acquiring the lock yields this request, and then holds the mutex until it finishes.
+    So one client's threads or tasks write one at a time. That only saves compare-and-swap retries, and is
     not needed for correctness.
     """
 

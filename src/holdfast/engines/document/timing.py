@@ -56,27 +56,29 @@ class Timing(Protocol):
         ...
 
     def shift_s(self) -> float:
-        """Return the seconds to add to a lease's expiry time before saving it in the database.
-        Subtract them again after loading.
+        """Return the offset in seconds between a lease's expiry time in memory and the same
+        time as saved in the database.
 
-        This converts between the local monotonic clock and wall-clock time. It is 0 if leases
-        use the database's own clock.
+        Add it when saving, and subtract it when loading. It is 0 if the database has its own clock. Otherwise it
+        converts the local monotonic time used in memory to wall-clock time.
         """
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return when a lock's lease expires, given its data ``fields`` from the database.
+        """Return when a lock's lease expires. ``fields`` is the lease's record, just read from the database.
 
-        ``known`` is the lease as last read, or None. If the lease has not been renewed since then, its
-        expiry time stays the same.
+        ``known`` is our cached copy of the lease, or None. A lease that was not renewed keeps its cached expiry time.
+        Otherwise the time is read from the record, or counted from its TTL if the database has no clock.
         """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return when the database's record of a released lock may be deleted.
+        """Return when a tombstone, the database's record of a released lock, may be deleted.
 
-        An implementation may use ``stored``, the expiry time saved in the record. Or it may run its own countdown,
-        continuing from ``known``, the record as last read, if any.
+        If the database has a clock, the result is ``stored``, the expiry time saved in the tombstone.
+
+        Otherwise it is a fixed time after this client first saw the tombstone. ``known`` is the client's cached copy,
+        or None on the first read.
         """
         ...
 
@@ -139,8 +141,9 @@ class ObservedTime:
     def __init__(self, clock: Callable[[], float], wall: Callable[[], float], machine: str) -> None:
         self._clock = clock
         self._wall = wall
-        # An id for this machine, valid until it reboots. It lets the machine's processes share one countdown to a
-        # lease's expiry. With separate countdowns, short-lived processes might never see a lease expire.
+        # An id for this machine, valid until it reboots. A lease expires one TTL after any process with
+        # this id first saw its latest renewal. If each process counted alone, one that exits within the TTL
+        # would never see a lease expire.
         self._machine = machine
 
     def moment(self) -> QueueTime:

@@ -73,10 +73,11 @@ class WriteTurns:
 
 
 def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Acquire the mutex ``lock`` and return True, or return False to avoid a likely deadlock.
+    """Acquire the in-process mutex ``lock`` and return True. Raises `Unavailable` at the deadline ``until``.
 
-    A deadlock is assumed if this thread already holds the mutex, or another has held it for too long. An ordinary
-    timeout, at the deadline ``until``, raises `Unavailable`.
+    Return False instead if a deadlock is likely: this thread already holds the mutex, or another has held
+    it for over `STUCK_S` seconds. ``turn`` records which thread holds it, and since when. ``address`` is
+    only for the error message.
     """
     if turn.thread == threading.get_ident():
         # This thread already holds the mutex, so waiting would deadlock. That happens when a signal handler interrupts

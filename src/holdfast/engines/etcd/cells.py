@@ -59,8 +59,9 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply to send if a client retries its last successful write of a value in etcd. It is the
-        same as the original reply.
+        """Rebuild the result of the last successful write to a value in etcd, from the metadata that the write saved.
+
+        If that write is retried, its caller gets this same result again.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
@@ -236,10 +237,11 @@ def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[Key
 
 
 def _write(base: bytes, header: CellHeader, operations: list[bytes]) -> Operation[bool]:
-    """Run ``operations`` on a stored value and save its new metadata ``header``, all in one etcd transaction.
+    """Update a value and its metadata in one etcd transaction. Return False, and write nothing, if the metadata has
+    changed since it was read at the etcd revision ``header.revision``.
 
-    ``base`` is the prefix of the value's etcd keys. Write nothing and return False if the stored metadata is no longer
-    at the etcd revision ``header.revision``.
+    ``base`` is the prefix of the value's etcd keys. ``header`` is the metadata to save. ``operations`` are the etcd
+    puts and deletes that update the data.
     """
     key = base + b"f"
     unchanged = changed_at(KeyRange(key), header.revision)

@@ -57,13 +57,13 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return conditions on etcd keys that prove that this client now holds a lock. Return an empty list if only reading
-    the lock's whole queue can tell.
+    """Return the conditions to check in etcd after a client ahead of us has left a lock's ``queue``. If all are true,
+    we now hold the lock. An empty list means that only reading the whole queue can tell.
 
-    - ``own``: this client's local record of its lock request.
-    - ``queued``: that request's entry in ``queue``.
-    - ``blocker``: the key of a client that was ahead in the queue and has just left.
-    - ``is_last_blocker``: whether nobody else was in the way.
+    - ``own``: our lock request, as tracked in this process.
+    - ``queued``: the same request, as listed in ``queue``.
+    - ``blocker``: the etcd key of the client that left.
+    - ``is_last_blocker``: whether we were waiting for that client alone.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -90,14 +90,15 @@ class ClaimCheck(NamedTuple):
     has dropped out of its queue.
     """
 
-    # The lock request to check.
+    # This client's request for the lock. We want to know whether it has been granted.
     own: OwnClaim
-    # A quick test of whether a client holds a lock or is still waiting, such as "its etcd key still exists". Empty
-    # if there is no quick test.
+    # A shortcut that avoids reading the lock's whole queue: conditions on a few etcd keys, such as "this key still
+    # exists". Empty if there is no shortcut.
     conditions: Sequence[KeyCondition]
-    # The result of the check if all `conditions` are true, for example "still waiting for the lock".
+    # What the `conditions` prove if all are true: either that the client holds the lock, or that it is still waiting.
     state: State
-    # The etcd requests that carry out this check, already serialized.
+    # The serialized etcd reads to send. They fetch the keys named in `conditions`, or the lock's queue
+    # if there are no conditions.
     operations: list[bytes]
 
 

@@ -160,8 +160,7 @@ class QueuedClaim(NamedTuple):
     capacity: int
     ttl_s: float
     announces: bool
-    # The etcd revision at which this entry's `key` was last modified, which happens only when it is
-    # attached to an etcd lease.
+    # The etcd revision of the last write to `key`. Once created, the key is written again only to attach an etcd lease.
     changed: int
     # The id of the key's etcd lease. Do not rely on it after a keys-only read, for which etcd may report 0.
     lease: int

@@ -123,8 +123,8 @@ class OwnClaim:
         # A list of conditions on etcd keys. While they are all true, this client is still waiting for the lock.
         # Checking them is cheaper than reading the lock's whole queue.
         self.waits_if: Sequence[Any] = ()
-        # A list of conditions on etcd keys, set when an earlier client leaves the lock's queue. If they are all true,
-        # this client now holds the lock.
+        # When a client ahead of us leaves the lock's queue, we store conditions on etcd keys here. If a later check
+        # finds them all true, we hold the lock.
         self.admitted_if: Sequence[Any] = ()
         self.watches: dict[bytes, Any] = {}
 

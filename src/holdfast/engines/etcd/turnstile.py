@@ -127,8 +127,8 @@ class TurnstileOperations:
         ``keys`` are the lock's etcd keys, and ``queue`` lists its holders and waiters. The
         marker expires with ``lease``.
         """
-        # This is called when a non-blocking attempt was refused. Such an attempt leaves no entry in the queue, so write
-        # a separate key for the holders to see.
+        # A try-lock that fails leaves no entry in the queue, so the holders cannot see there that someone wants the
+        # lock. Tell them by writing the key `keys.wanted`.
         if queue.admitted and not queue.is_marked(last := queue.claims[queue.admitted - 1]):
             (reply,) = yield [txn([], [put(keys.wanted, b"%d" % last.token, lease.id)])]
             self.state.has_expired(lease, reply)
@@ -203,8 +203,8 @@ class TurnstileOperations:
         try:
             existed = yield from self._add_tombstone(keys, claim_id, tried)
         except EtcdFull:
-            # etcd is too full to store a tombstone, which would block delayed copies of our lock request. Still remove
-            # the request from the lock's queue, so that it does not hold up other clients.
+            # We wanted to record in etcd that our lock request is over, so that a delayed copy of it would be rejected.
+            # etcd is too full for that. At least remove the request from the queue, or it would hold up other clients.
             yield from self._evict(keys, claim_id)
             raise
         if own is not None:
@@ -326,12 +326,12 @@ def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen
 
     ``seen`` is given only for a try-lock. It is the etcd revision at which the client last read the queue.
     """
-    # `own` is the etcd key to create for this lock request. A delayed request may reach etcd after the client has
-    # cancelled it. The key `tombstone` then exists, and blocks the write.
+    # Joining the queue creates the etcd key `own`. The client may cancel while this transaction is still on its way.
+    # Cancelling creates the key `tombstone`, which makes the late transaction fail.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
-    # A try-lock must never end up waiting. So its write fails if anyone has joined the lock's queue since we read it,
-    # at the etcd revision `seen`. A blocking request has no `seen`, and only checks that all clients agree on the
-    # lock's number of permits.
+    # There is one more condition for joining the lock's queue:
+    # - Blocking request (`seen` is None): all clients in the queue agree on the lock's number of permits.
+    # - Try-lock: nobody has joined since we read the queue at the etcd revision `seen`. A try-lock must never wait.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

@@ -298,8 +298,8 @@ def _cell_snapshot(rows: Sequence[BinaryRow]) -> CellSnapshot:
         return CellSnapshot()
     head = rows[0]
     return CellSnapshot(
-        # Each row holds a key (column 3) and its data (column 4). A row without a key holds
-        # `value`, and always comes first.
+        # The record has a main value and extra key-value entries. Each row has a key in column 3 and data in column 4.
+        # The main value's row, if any, comes first and has no key.
         value=head.data(4) if head.data(3) is None else None,
         version=head.number_at(0),
         token=head.number_at(1),

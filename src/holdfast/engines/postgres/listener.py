@@ -47,7 +47,8 @@ def signals_of(payload: str, address: str | None) -> list[Signal]:
     """Parse the ``payload`` of a PostgreSQL NOTIFY message into a list of lock notifications, such
     as "the lock was granted".
     """
-    # If the NOTIFY channel belongs to one lock, `address` is that lock's name. It is '' on a client's private channel.
+    # `address` tells which NOTIFY channel the message came from. For a channel that reports changes to one lock, it is
+    # that lock's name. For the channel that carries messages to this client alone, it is ''.
     if address:
         return [Signal(model.CHANGED, address)]
     try:

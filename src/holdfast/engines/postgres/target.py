@@ -186,7 +186,9 @@ def _settings_of_pool(pool: Any) -> dict[str, Any]:
     try:
         params = conninfo_to_dict(conninfo)
     except psycopg.Error:
-        raise Misuse("libpq rejects the conninfo of this pool") from None
+        raise Misuse(
+            "libpq rejects the conninfo of the psycopg pool passed to holdfast: check the pool's connection string"
+        ) from None
     known = {option.keyword.decode() for option in psycopg.pq.Conninfo.get_defaults()}
     return {**params, **{name: value for name, value in options.items() if name in known}}
 

@@ -213,8 +213,8 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # PostgreSQL has answered our blocking query for the lock, so pass the answer to the waiting thread. The
-            # default answer, `NUDGE`, means "ask the server again".
+            # Our blocking query for the lock has returned. If the lock was granted, tell the waiting thread so.
+            # Otherwise send it `NUDGE`, which makes it ask the server again.
             self._delivering = threading.get_ident()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):

@@ -166,8 +166,8 @@ class AsyncQuorumLink:
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         raise Unsupported(
-            "the quorum engine has no groups, so processes cannot be watched as they join or leave: for "
-            "group membership, use another engine, such as a single Redis server"
+            "the quorum engine has no groups feature: to watch members join or leave a group, use another "
+            "engine, such as a single Redis server"
         )
 
     async def unwatch(self, turnstile: Turnstile) -> None:

@@ -85,16 +85,19 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# Only a lock's holder may write a stored value. In the Lua scripts below, arguments 1-4 identify that writer:
+# Only a lock's holder may write a stored value, and it must first register as the writer. In the Lua scripts below,
+# arguments 1-4 identify that registration:
 #   1. the name of the lock
 #   2. the writer's fencing token
 #   3. the id of its lock request
-#   4. how many times it has asked for write access
+#   4. the registration number, which goes up each time the same holder registers again
 
-# This script makes the caller the only client that may write a value, by storing its fencing token. It returns:
+# This script registers the caller as the only client that may write a value, by storing its fencing token. It returns:
 #   1. the outcome: 1 for success, 0 if the token is outdated, 2 if a different lock protects the value
 #   2. the token that is stored now
-#   3-6. the last write's token, its writer's count (see argument 4), its version number, and its id
+#   3-4. the token and registration number of the client that last wrote the value
+#   5. the value's version number
+#   6. the unique id of the last write
 #   7. 1 if this server's copy can be trusted, 0 if it may have been lost
 #   8. the value, or for outcome 2 the other lock's name
 RAISE = _script(r"""
@@ -106,9 +109,10 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
 """)
 
 # This script tags a stored value with a new lock holder's fencing token, so that unfinished writes by earlier holders
-# count as older. It returns 1 on success. The arguments are:
-#   1-4. the new holder's identity
-#   5-8. the token, count, version number and id that the last write must have
+# count as older. It returns 1 on success, and 0 if this server's copy is not the expected one. The arguments are:
+#   1-4. the new holder's lock name, fencing token, lock request id and registration number
+#   5-6. the token and registration number of the client that wrote the expected copy
+#   7-8. the version number and write id of the expected copy
 #   9. the new version number
 COMMIT = _script(r"""
 if not same then return 0 end
@@ -129,7 +133,7 @@ return {at, within, version, op or '', applied or '', content and 1 or 0, conten
 
 # This script overwrites a replicated record on a Redis server that has missed a write. It returns 1 on success.
 # The arguments are:
-#   1-4. the writer's identity
+#   1-4. the writer's lock name (`turnstile`), fencing token, lock request id and registration number
 #   5. the version number
 #   6 and up. the record's data
 RESTORE = _script(r"""
@@ -141,8 +145,9 @@ return copy(ARGV[2], ARGV[4], 5)
 
 # This script does read repair on a Redis server's outdated copy of a value, and returns 1 on success. It refuses if a
 # newer writer has taken over, since that writer may be working from different data. The arguments are:
-#   1-4. the identity of the value's writer
-#   5-7. the token, the count and the version number with which the data was written
+#   1-4. the lock name, fencing token, lock request id and registration number of the value's registered writer
+#   5-6. the token and registration number of the client that wrote the data
+#   7. the data's version number
 #   8 and up. the data
 WRITE_BACK = _script(r"""
 local function later(token, opening)

@@ -104,10 +104,11 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
 
 
 class ChosenCopy:
-    """The newest copy of a replicated value that a new lock holder found on the Redis servers.
+    """The newest copy of a replicated value, as found by a client that is preparing to write it. ``content`` is the
+    data, and ``newest`` is its version.
 
-    The holder must spread this copy to a majority of the servers before writing. A retry uses the same copy.
-    ``content`` is its data, and ``newest`` is its version.
+    Only some Redis servers may have this copy, so the client first stores it on a majority. If that step is
+    retried, it uses the same copy.
     """
 
     __slots__ = ("content", "newest")
@@ -153,8 +154,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # Choose the newest version of the stored value, to copy it to the other Redis servers. On a retry, keep the
-        # earlier choice, because the copying may have begun.
+        # Choose the newest version of the value, to copy it to the other Redis servers. If an earlier attempt already
+        # chose a version, keep that one: some servers may have received it.
         newest = choice.newest = choice.newest or newest
         # The copy counts as a new write, so it gets the next version number.
         version = newest[2] + 1
@@ -165,8 +166,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
             choice.content = yield from content_of(size, keys, has, newest)
             if choice.content is None:
                 raise Unavailable(
-                    "cannot write the value: the Redis servers must first be synchronized, but those with "
-                    "the newest data no longer answer; try again"
+                    "cannot write the cell: its newest data must first be copied to the Redis nodes that "
+                    "lack it, but the nodes that have it no longer answer; try again"
                 )
         yield from _commit(size, keys, fence, newest, version, lacks, choice.content)
     value: bytes | None = replies[has[0]][7] if has else choice.content and choice.content.value
@@ -186,11 +187,13 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Rewrite a replicated value on a majority of the Redis servers, under the caller's fencing token. Unfinished
+    """Save a replicated value again on a majority of the Redis servers, under the caller's fencing token. Unfinished
     writes by earlier lock holders can then no longer override it.
 
-    ``newest`` is the version to rewrite, and ``version`` is its new number. ``lacks`` lists the servers that
-    need its data, ``content``.
+    - ``newest``: identifies the copy of the value to save.
+    - ``version``: the version number to give it.
+    - ``lacks``: the servers that do not have this copy.
+    - ``content``: the data to send to those servers.
     """
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
@@ -204,8 +207,9 @@ def _commit(
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
             raise OutcomeUnknown(
-                "could not get write access to the value, because another client asked for it at the same "
-                "time; check that this client still holds the lock before trying again"
+                "could not open the cell for writing, because another client tried to open it at the same "
+                "time; only the lock's holder may write the cell, so check that this client still holds the "
+                "lock before trying again"
             )
         raise _partly(replies, count_acks(replies)) or majority_error("open", replies)
 
@@ -227,7 +231,9 @@ class CellContent(NamedTuple):
 
     @classmethod
     def of(cls, dump: Sequence[Any]) -> CellContent:
-        """Decode the content of a cell (a stored value) from a server's reply."""
+        """Parse one Redis server's copy of a replicated value into a `CellContent`. ``dump`` is the server's
+        reply to the Lua script `DUMP`.
+        """
         applied, has_value, value, turnstile, token, claim, opening, entries = dump[4:]
         fence = Fence(turnstile.decode(), int(token), claim.decode(), int(opening))
         return cls(stamp_of(dump[:4]), applied, value if has_value else None, fence, entries)

@@ -108,8 +108,8 @@ def list_page(
     """List the locks that are in use and whose names start with ``prefix``. Return one page of that list,
     beginning at the cursor ``start``.
     """
-    # The first page fetches the names of all locks and caches them in `nodes.listed`. Read that cache only once,
-    # because a concurrent listing may replace it.
+    # `nodes.listed` caches the names of all locks from one page to the next. Keep the list in a local variable, because
+    # a concurrent listing may replace the cache while this function runs.
     names = nodes.listed
     # `start` is '' for the first page. For a later page, it is the `next` attribute of the previous page.
     if not start or not names:

@@ -237,18 +237,18 @@ def leave(size: int, body: Any) -> Operation[bool]:
 
 
 class RestoredClaim(Protocol):
-    """A builder of the request that writes a held lock back to one Redis server.
+    """A lock that this client holds, and can restore on a Redis server that has lost it, for example in a restart.
 
-    A client needs its lock on only a majority of the servers. If one server loses the lock, as in a restart, the next
-    renewal sends it this request.
+    The lock stays valid while a majority of the servers has it. The next renewal restores it on the others.
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock, with its fencing ``token``, on a
-        Redis server that has lost it.
+        """Build the request that restores this client's lock on a Redis server that has lost it.
 
-        The server refuses if it has issued a higher token. With ``strict``, tokens that it may have issued before
-        losing its data count too.
+        The server refuses if it has issued a fencing token higher than the lock's ``token``.
+
+        A server that has lost its data knows only an upper bound for the tokens it issued before. With ``strict``, it
+        also refuses if that bound is higher than ``token``.
         """
         ...
 

@@ -290,7 +290,7 @@ return table.concat(replies, ' ')
 # fencing token. The arguments are:
 #   1-8. the original lock request
 #   9. the lock's fencing token
-#   10. '1' to also count tokens that the server may have issued before it lost its data
+#   10. '1' to also refuse if the token is below `floor`, the server's upper bound for tokens issued before a data loss
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,

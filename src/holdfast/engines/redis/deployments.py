@@ -22,10 +22,9 @@ CLUSTER_PORT = 6379
 class SentinelAddresses(NamedTuple):
     """The addresses of several Redis Sentinels, and the name of the service that they watch."""
 
-    # `primary` has the options for connections to the primary server.
-
     sentinels: tuple[RedisTarget, ...]
     service: str
+    # The options for connecting to the primary Redis server.
     primary: RedisTarget
     identity: str
 

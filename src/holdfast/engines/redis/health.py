@@ -203,8 +203,8 @@ def _read_replica(server: RedisTarget, primary: NodeFacts, host: str, needs: Com
     try:
         if "path" in server.options:
             raise Unavailable(
-                "the Redis replica's settings were not checked: connect to the primary over TCP instead of a "
-                "Unix socket to check them"
+                "the Redis replica's configuration was not checked, because its address may not be valid "
+                "here when the primary is reached through a Unix socket: connect over TCP to check it"
             )
         facts = read_server(server.at(name, int(port)), b"", needs, timeout_s, 0.0)
     except HoldfastError as error:
@@ -362,7 +362,7 @@ def _call_at(engine: RedisEngine, slots: SlotMap, node: Address) -> bytes:
             if slots.owner(slot_of(call)) == node:
                 return call.by_sha()
         except Unavailable:
-            # No server in the Redis cluster serves this key's hash slot. Try the next key name, since we need a
-            # key that is stored on `node`.
+            # We are trying key names until one hashes to the cluster server `node`. This name hashes to a slot that
+            # no server owns, so skip it.
             continue
     return b""

@@ -137,7 +137,9 @@ class RedisKeys:
         return _pack_five(self._name(address).encode())
 
     def pack_lock(self, address: str) -> bytes:
-        """Encode the name of the Redis key of an exclusive lock, without caching it."""
+        """Return the name of an exclusive lock's main Redis key, encoded as a Redis bulk
+        string. The result is not cached.
+        """
         return bulk(self.first(address))
 
     def pack_cell(self, cell: str) -> bytes:

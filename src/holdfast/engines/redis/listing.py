@@ -41,7 +41,9 @@ class TurnstileListing:
         self._pattern = escaped + "*}:h"
 
     def all(self, prefix: str) -> Operation[list[Turnstile]]:
-        """Return all queues whose address starts with ``prefix``, sorted by address."""
+        """List the locks, semaphores, elections and groups whose address starts with ``prefix``, sorted by address. An
+        address is a kind and a name, as in "lock:invoice".
+        """
         found: dict[str, Turnstile] = {}
         page = yield from self.page(prefix, "")
         while True:

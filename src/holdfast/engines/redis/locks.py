@@ -67,8 +67,8 @@ def expects_older() -> bool:
     layout = os.environ.get(LAYOUT_VARIABLE, "")
     if layout not in ("", "1"):
         raise Misuse(
-            f"{LAYOUT_VARIABLE} must be 1 or not set, not {shown(layout)}; set this environment variable to 1 to "
-            "store locks on Redis in the format of holdfast's first version"
+            f"{LAYOUT_VARIABLE} must be 1 or not set, not {shown(layout)}; unset this environment variable, "
+            "unless you need the Redis lock format of holdfast's first version, which 1 selects"
         )
     return layout == "1"
 

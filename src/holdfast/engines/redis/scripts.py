@@ -308,8 +308,8 @@ end
 # This script adds a client to a lock's queue.
 #
 # The optional ARGV[11] is a compatibility mode, for sharing locks with clients that run an old holdfast release:
-#   1: old clients have been seen
-#   2: old clients have been seen; if they are gone now, tell the caller to switch to the newer, faster script
+#   1: old clients have been seen; join the queue even if they are gone now
+#   2: like 1, but if they are gone and the queue is empty, tell the caller to use the newer, faster script instead
 #   3: always assume that there are old clients
 ENTER = Script(
     LAYOUT_LINE,

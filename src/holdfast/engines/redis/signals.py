@@ -235,7 +235,8 @@ def trial_publish(prefix: bytes, channels: dict[bytes, str]) -> bytes:
 
     ``prefix`` is put before the command's name: ``S`` gives the sharded form, SPUBLISH.
     """
-    # The caller must test its permission to publish before it subscribes. A subscribed Redis connection cannot publish.
+    # This empty message only tests the permission to publish. The caller must send it before subscribing, because a
+    # subscribed Redis connection cannot publish.
     return pack(prefix + b"PUBLISH", next(iter(channels)), "")
 
 

@@ -232,8 +232,9 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                         # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # Redis's reply calls for a follow-up request, `other`. Normally the connection sends that by
-                    # itself. After a cluster's ASK redirect it does not, so we send it here.
+                    # Redis refused the request, for example because it assumed the wrong storage format for a
+                    # lock. Retry with its replacement, `other`. The connection normally does this itself, but not
+                    # after a cluster's ASK redirect.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:

@@ -91,8 +91,9 @@ class ClaimsTransaction:
     def _sweep(self, address: str) -> StoredTurnstile | None:
         """Remove the clients whose leases have expired from the queue of the lock ``address``. If that frees the lock,
         grant it to whoever is next in line.
+
+        Return the lock's updated database row, or None if no client holds the lock or waits for it.
         """
-        # Return the queue, or None if it is empty.
         row = self.db.execute(_STORED, (address,)).fetchone()
         if row is None:
             return None
@@ -160,8 +161,8 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Save ``capacity``, the semaphore size that a waiting client was configured with. The semaphore takes that
-        size once the client is first in line.
+        """Record that a waiting client was configured with the semaphore size ``capacity``. Clients may disagree on the
+        size, and each one's size takes effect once that client is first in line.
 
         ``token`` identifies the client. ``stored`` is the semaphore's database row. Return the updated row.
         """
@@ -245,7 +246,8 @@ class ClaimsTransaction:
         """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
         database row, ``stored``, updated to record that.
         """
-        # Stop if every holder of the lock has already been told that another client is waiting for it.
+        # Notify each holder only once. Holders have fencing tokens up to `frontier`, and those with tokens up to
+        # `wanted` have already been notified.
         if stored.wanted >= stored.frontier:
             return stored
         for claim_id, inbox in self.db.execute(

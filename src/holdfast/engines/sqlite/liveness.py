@@ -92,9 +92,10 @@ class LivenessLock:
         return self._is_at_path(self.fd)
 
     def close(self, *, remove: bool) -> None:
-        """Unlock and close this process's "I am alive" file. If ``remove`` is true, delete the file too.
+        """Unlock and close the file that shows other processes that this process is alive.
 
-        Other processes treat a leftover file as a crash, and free the dead process's distributed locks.
+        Pass ``remove=True`` to delete the file too. Keep the file if this process may still hold distributed locks:
+        other processes will take the unlocked file for a crash, and free those locks.
         """
         if self.fd >= 0:
             if remove:

@@ -186,8 +186,9 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # We may be taking over leases from another process, whose id is `inbox`. Count that process as alive, even
-            # if it has exited. Otherwise crash cleanup could delete the leases that we have not taken over yet.
+            # We are renewing a lease that may have been handed to us by another process, whose id is `inbox`.
+            # Treat that process as alive even if it has exited. Its other leases could otherwise be deleted as
+            # abandoned before we take them over.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored

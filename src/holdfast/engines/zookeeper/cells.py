@@ -69,9 +69,10 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """Rebuild the "write succeeded" reply for the last write to this ZooKeeper value.
+        """Rebuild the result of the last successful write to a value in ZooKeeper, from the
+        metadata that the write saved.
 
-        A client that retries that write gets the same reply, and nothing is written twice.
+        If that write is retried, its caller gets this same result, and the write is skipped.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
@@ -123,15 +124,15 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Update the record named ``cell``, which only a lock's holder may write.
+        """Write to ``cell``, a record in ZooKeeper that only a lock's holder may write. A record has one main value and
+        any number of key-value entries.
 
-        A record has one main value and any number of key-value entries. ``value`` is the new main value, or None to
-        keep the old one. ``changes`` are the updates to the entries.
-
-        ``fence`` identifies the caller by its lock and fencing token. The write is refused if a newer lock holder has
-        become the record's writer. It is also refused if the stored version is no longer ``version``.
-
-        ``op_id`` is a unique id that makes it safe to retry the write.
+        - ``fence``: the caller's lock and fencing token, which it registered earlier by opening the record. The write
+          is refused if a newer lock holder has opened the record since.
+        - ``version``: the expected version. The write is refused if the stored one differs.
+        - ``op_id``: a unique id that makes it safe to retry the write.
+        - ``value``: the new main value, or None to keep the old one.
+        - ``changes``: the updates to the entries.
         """
         state, base = self.state, self.state.cell_path(cell)
         paths = {change.key: f"{base}/{ENTRY}{node_name(change.key)}" for change in changes}

@@ -119,8 +119,8 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
 class _Client(_client.KazooClient):  # type: ignore[misc]
     def _session_callback(self, state: Any) -> None:
-        # Stop other threads from writing to the socket first. Once kazoo has handled this state change, it would never
-        # deliver a reply to their requests.
+        # The ZooKeeper session is changing state, for example because the connection was lost. Block socket writes
+        # before kazoo handles that. A request sent any later would never get a reply.
         self._connection.stop_writing()
         base: Any = super()
         base._session_callback(state)

@@ -86,8 +86,8 @@ class _SocketWrite:
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # `entries` has one record per request, for matching ZooKeeper's replies to requests. An iterator ensures that
-        # no record is registered twice, even if a signal handler reruns the sending code.
+        # `entries` lets kazoo match ZooKeeper's replies to our requests. A signal handler may rerun the sending code.
+        # By then the iterator has dropped the entries already read, so kazoo never gets one twice.
         self.entries = iter(entries)
         self.data = data
         # `map` is lazy: the first iteration calls `send(data)`, and later ones do nothing. So `data` is never sent

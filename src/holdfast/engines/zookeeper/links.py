@@ -33,11 +33,10 @@ T = TypeVar("T")
 
 
 class ClaimOperation(NamedTuple):
-    """An operation on a lock in ZooKeeper, such as acquiring or releasing it, plus the details that
-    decide which session runs it.
+    """An operation on a lock in ZooKeeper, such as acquiring or releasing it.
 
-    A client has one ZooKeeper session per lock TTL. If ``ttl_s`` is set, it selects the session. Otherwise the session
-    that made the lock request ``claim_id`` is used.
+    A client opens a separate ZooKeeper session for each lock TTL. The operation runs in the session for ``ttl_s``. If
+    ``ttl_s`` is 0, it runs in the session that made the lock request ``claim_id``.
     """
 
     # `start` is called with a connection. It returns a generator of the messages to send to ZooKeeper.

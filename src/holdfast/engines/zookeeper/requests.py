@@ -65,8 +65,8 @@ class RequestBatch:
     callback ``done`` as one list.
     """
 
-    # The callback that receives all replies normally runs in the connection's I/O thread. If the ZooKeeper session has
-    # ended, it runs in the thread that sent the batch.
+    # Normally, the connection's I/O thread calls `done`. If the ZooKeeper session has ended, the thread that sent
+    # the batch calls it instead.
 
     __slots__ = ("_arrived", "_done", "replies")
 
@@ -94,7 +94,7 @@ def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]
     slots = [(request, ReplySlot(batch.put, index)) for index, request in enumerate(requests)]
     if client.client_state in CLOSED_STATES:
         for request, slot in slots:
-            # The session has ended, so kazoo fails the request with an exception that says why.
+            # The session has ended. Pass the request to kazoo anyway, to get kazoo's exception that says why it ended.
             client._call(request, slot)
         return
     try:

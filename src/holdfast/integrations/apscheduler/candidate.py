@@ -134,16 +134,16 @@ class SchedulerCandidate:
         """Record that APScheduler will next check for due jobs in ``wait_s`` seconds. None
         means that no check is planned.
 
-        ``failed`` means that some due jobs did not start. Their deadlines are extended, so that
-        APScheduler does not skip them.
+        Pass ``failed=True`` if some due jobs did not start. They then get a longer ``misfire_grace_time``, so that
+        APScheduler does not skip them as too late.
         """
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            # `_gap_s` extends the start deadlines of jobs that a failover delayed. Those jobs have
-            # now all started, so reset it.
+            # All jobs that a failover delayed have now started. They no longer need `_gap_s`, the extra seconds by
+            # which they were allowed to be late.
             self._gap_s = 0.0
-        # A job that is due before `_next_check_at` makes us wake APScheduler early. Subtract 0.1 s, because waking it
-        # less than 0.1 s early is not worthwhile.
+        # We wake APScheduler early for any job that is due before this time. The 0.1 s margin leaves out jobs that are
+        # due just before it wakes anyway.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
@@ -155,11 +155,11 @@ class SchedulerCandidate:
         self._news.set()
 
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
-        """Return how many seconds to add to an APScheduler job's ``misfire_grace_time``, for
-        the run due at ``run_time``.
+        """Return how many seconds to add to an APScheduler job's ``misfire_grace_time``, for the run due at
+        ``run_time``. This keeps APScheduler from skipping a run that was delayed, for example by a failover.
 
-        The extra time keeps APScheduler from skipping a run that was delayed, for example by a failover. ``private`` is
-        True if the job is in an in-memory job store.
+        ``private`` is True for a job in an in-memory job store. After a failover, such a job may
+        get more time than others.
         """
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
@@ -245,8 +245,8 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # APScheduler skips jobs that are too late, so we extend their deadlines by the time spent without a leader.
-        # That time may predate this process, so assume at least two TTLs of the leader's lease.
+        # Jobs could not run while there was no leader. Allow them to be that much late, or APScheduler would skip them.
+        # We cannot tell how long there was no leader before this process started, so allow at least two lease TTLs.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -257,7 +257,11 @@ class SchedulerCandidate:
         leadership.on_lost(self._news.set)
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
-        log.info("this scheduler now runs the jobs of %s (token %d)", self._election.name, leadership.token)
+        log.info(
+            "this scheduler now runs the jobs of %s, as the elected leader (fencing token %d)",
+            self._election.name,
+            leadership.token,
+        )
         self._leadership, self._has_led = leadership, True
         self._scheduler.wakeup()
         while leadership.is_leader and not (self._closing or self._is_paused() or self._request):
@@ -303,8 +307,8 @@ class SchedulerCandidate:
         The times are written to ``cell``, a record on the server. If the server has trouble, log a warning and
         leave the write for later.
         """
-        # A job that runs during the save sets `_is_stored` to False, to ask for another save. So set it to True before
-        # saving, or we would overwrite that request.
+        # Set the flag before saving, not after. Meanwhile, another thread may run an APScheduler job and clear the flag
+        # to ask for another save. We must not overwrite that request.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):

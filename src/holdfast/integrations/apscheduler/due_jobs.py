@@ -14,11 +14,11 @@ from .modules import is_private
 
 
 class JobStores(dict[str, Any]):
-    """A replacement for APScheduler's dict of job stores, which stops a scheduler from starting jobs once it
+    """A replacement for APScheduler's dict of job stores. It stops a scheduler from starting jobs once it
     has lost the leader election.
 
-    Both arguments after ``stores`` are callbacks. ``is_processing()`` tells whether the calling thread is starting due
-    jobs. If so, ``may_run()`` must approve each job.
+    A due job starts only if the callback ``may_run`` returns True. The callback ``is_processing`` tells whether the
+    calling thread is starting due jobs. If it is not, this object acts as a plain dict.
     """
 
     def __init__(self, stores: dict[str, Any], is_processing: Callable[[], bool], may_run: Callable[[], bool]) -> None:

@@ -162,8 +162,9 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
                 self._another_leads = self._election.leader() is not None
             except HoldfastError as trouble:
                 log.warning(
-                    "cannot find out whether another scheduler runs the jobs, so assuming that one does; "
-                    "jobs that are already saved with the same trigger keep their next run times: %s",
+                    "cannot find out whether another scheduler runs the jobs, so assuming that one does; to "
+                    "avoid disturbing its schedule, adding a saved job again with the same trigger will not "
+                    "reset its next run time: %s",
                     trouble,
                 )
                 self._another_leads = True

@@ -81,8 +81,8 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # `_Commit.of` registers an extra `on_commit` callback. Skip that inside Django's `TestCase`, which never
-            # commits and whose tests may count the callbacks.
+            # The call below adds one more `on_commit` callback. Skip it inside Django's `TestCase`, which never
+            # commits. Tests there may also count the callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 # Django runs `_Commit` before all other `on_commit` callbacks. Have it call `end`, so that the
                 # distributed lock is released before they run.
@@ -199,9 +199,10 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the pending release of ``lock``, which waits for the current Django transaction to end.
+    """Return the `_Hold` object that keeps ``lock`` held until the current Django transaction ends, or None.
 
-    Each ``with lock:`` block in a transaction schedules one. Return that of the innermost running block, or None.
+    Each ``with lock:`` block in a transaction has its own `_Hold`. This function picks the innermost
+    block that is still running.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

@@ -77,10 +77,11 @@ class _Queues:
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Detect queue jumping in a test's log. If later arrivals have taken the permits that a waiter needs, list
-        them in its ``overtaken_by``.
+        """Find the waiters that were overtaken when a lock was granted in a test. A waiter is overtaken if later
+        arrivals hold the permits that it needs. Store those arrivals in ``waiter.overtaken_by``.
 
-        ``began`` is the lock's newest holder. ``holding`` lists all its holders, and ``most`` is its number of permits.
+        ``began`` is the new acquisition, and ``holding`` lists all current ones. ``most`` is
+        the lock's number of permits.
         """
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():

@@ -22,7 +22,9 @@ DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 
 @dataclass(eq=False, slots=True)
 class HistoryOperation:
-    """One read or write in a test's recorded history, with the events at which it was called and at which it ended."""
+    """One read or write that a client made during a test. ``call`` and ``end`` are the log entries
+    for its start and its end.
+    """
 
     call: Event
     end: Event | None
@@ -49,7 +51,7 @@ class HistoryOperation:
 
 
 class ModelFence(NamedTuple):
-    """Identifies, in a linearizability check, the lock holder that has write access to a stored value."""
+    """The credentials that a lock holder sends with a write, as the linearizability checker models them."""
 
     token: int  # the lock holder's fencing token
     claim: str  # the id of the holder's lock request
@@ -78,11 +80,11 @@ class Model(Protocol):
         ...
 
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
-        """Inspect all recorded ``operations`` before their linearizability is checked. Call
+        """Let this model preview all recorded ``operations`` before the linearizability check starts. Call
         this before any other method.
 
-        For example, an implementation can detect that the value only ever increases, and use
-        that to speed up the check.
+        A model can use the preview to find shortcuts. For example, a register that is only ever
+        incremented is faster to check.
         """
         ...
 
@@ -207,8 +209,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # A client must "open" a stored value before writing it. Remember the fencing token of each "open" call, by call
-        # id, to look it up for the writes.
+        # A client gets write access with an "open" call, and each logged write names that call's id. This maps the id
+        # to the call's fencing token and related ids.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:

@@ -118,8 +118,8 @@ class _Search:
         # The pending writes in the history that is being checked for linearizability. Each is keyed by its
         # id, a unique power of two.
         self.active: dict[int, HistoryOperation] = {}
-        # The ids of pending writes, in groups. Identical writes of unknown outcome share a group, and the
-        # linearizability checker tries them in only one order. Any other write has a group of its own.
+        # Groups the ids of interchangeable pending writes, so that the search need not try every order of them. Writes
+        # are interchangeable if they are identical and their outcome is unknown. Any other write is alone in its group.
         self.alike: dict[Hashable, list[int]] = {}
         # The reverse index of `self.alike`: it maps each id to the key under which that id is listed.
         self.likes: dict[int, Hashable] = {}
@@ -127,8 +127,8 @@ class _Search:
         # A bit mask of the operations with an unknown outcome, for example after a timeout. The linearizability checker
         # tries each both ways: as applied, and as not applied.
         self.maybe = 0
-        # A refused "open" call may be a retry whose first attempt succeeded unnoticed. So the checker adds a
-        # hypothetical first attempt. This maps the call's id to that attempt's id.
+        # A logged refusal of write access may hide a success: the server accepted, its reply was lost, and only the
+        # client's retry was refused. This maps each refused request's id to the id of that possible first attempt.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
@@ -286,10 +286,11 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a stand-in for a possible earlier attempt at the request ``refused``. Its outcome is "unknown".
+    """Return an operation that represents an unlogged first attempt at the request
+    ``refused``. Its outcome is "unknown".
 
-    Clients retry when a reply is lost. So the server may have accepted a first attempt that
-    the test's log does not show.
+    The checker must allow for this case: the server accepted the request, the reply was lost, and only the
+    client's retry was refused.
     """
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence

@@ -40,8 +40,8 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # For each lock, the time of its latest acquisition, release or abandoned wait. Waiting time is
-        # counted only from then on.
+        # When each lock was last acquired, released, or given up on by a waiter. The check for stuck locks measures a
+        # wait from this time at the earliest.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
@@ -72,10 +72,10 @@ class _Watch:
         self.vain_s.pop(key, None)
 
     def gave_up(self, ask: Event, end: Event) -> None:
-        """Check whether a lock is stuck, after a process in a test failed to get it although nobody held it.
+        """Record that a process in a test gave up waiting for a lock, even though the lock was free. ``ask`` and
+        ``end`` are the log entries for the start and end of the wait.
 
-        Report a violation once such failed waits add up to more than ``self.bound_s`` seconds. ``ask`` and ``end`` are
-        the logged start and end of this wait.
+        Such waits are added up per lock. Once the total exceeds ``self.bound_s`` seconds, report the lock as stuck.
         """
         if self.calm is None:
             return
@@ -94,11 +94,11 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Check that a request got its reply within ``self.bound_s`` seconds, and record a violation if not. Time
+        """Record a violation if a request in a test waited more than ``self.bound_s`` seconds for its reply. Time
         during injected faults does not count.
 
-        ``begin`` is the request. ``at`` is the time when the wait ended. ``*end`` holds the
-        reply, or is empty if none came.
+        ``begin`` is the request's log entry, and ``at`` is when the wait ended. If a reply came, pass its log
+        entry as a third argument.
         """
         if self.calm is None:
             return

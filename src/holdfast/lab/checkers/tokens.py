@@ -29,8 +29,8 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("tokens")
     holders = Holders()
     fits = capacities({})
-    # `newest[lock][n]` is the acquisition with the highest fencing token so far, among those that took n permits. The
-    # permits decide whether two holders of a semaphore exclude each other.
+    # `newest[lock][n]` is the acquisition of n permits with the highest fencing token so far. The n matters for
+    # semaphores: two holders exclude each other only if together they need more permits than exist.
     newest: dict[Name, dict[int, Event]] = {}
     # A new lock request must get a higher fencing token than all earlier holders had. This maps each request's id to
     # the earlier acquisition with the highest token.

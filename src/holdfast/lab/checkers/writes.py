@@ -80,10 +80,10 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Update a test counter's statistics when an attempt to increment it has finished. ``end`` is the
-        log entry with the outcome.
+        """Record whether one attempt to increment a shared counter succeeded. ``end`` is the entry in the
+        test's log that has the outcome.
 
-        If an earlier increment wrote the same value, add a "lost update" violation to ``verdict``.
+        If two increments wrote the same value, one was lost. Report that in ``verdict``, the result of the check.
         """
         if end["what"] in ("refused", "failed"):
             self.surely_not += 1
@@ -184,9 +184,11 @@ class _Set:
                     )
 
     def _contents(self, read: Event, verdict: Verdict) -> set[Any]:
-        """Return the elements of a set, as listed in the log entry ``read``.
+        """Return the elements that a client saw when it read a shared set during a test. ``read`` is
+        the log entry of that read.
 
-        Add a violation to ``verdict`` for each element that appears twice, or that cannot have been added successfully.
+        Report wrong elements in ``verdict``: duplicates, elements that nobody had added, and elements whose
+        insertion failed or was refused.
         """
         verdict.checked += 1
         found = Counter(_elements(read))

@@ -158,9 +158,10 @@ def figures(events: Sequence[Event]) -> ReportFigures:
 
 
 def _faults(events: Iterable[Event], origin: float, calm: float) -> list[FaultSpan]:
-    """Return the start and end time of each fault that a test injected, sorted by start time.
+    """Return the start and end time of each fault in a test's recorded ``events``, sorted by start time.
 
-    The faults are found in the test's recorded ``events``. Times are in seconds since ``origin``.
+    The returned times are in seconds since ``origin``. So is ``calm``, the time at which the
+    test had healed all faults.
     """
     # A fault without a recorded end lasts until `calm`, the time at which all faults were healed.
     open_: dict[tuple[str, str], float] = {}
@@ -240,12 +241,12 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose up to ``most`` incidents to show in a lock test's report.
+    """Choose up to ``most`` time spans of a lock test for its report to show in detail.
 
-    Failed checks from ``verdicts`` come first. Next come the longest gaps between lock holders, one
-    per cause, such as a crash.
+    Failed checks from ``verdicts`` come first. Slow changes of lock holder follow, from the statistics ``found``. Only
+    the slowest is kept for each cause, such as a crash.
 
-    ``found`` holds the test's statistics. Times are relative to ``origin``.
+    Times are in seconds since the timestamp ``origin``.
     """
     chosen: list[Moment] = []
     for verdict in verdicts:

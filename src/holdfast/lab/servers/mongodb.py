@@ -47,7 +47,9 @@ class MongoServer(ServerProcess):
         return [program, *options, "--nounixsocket", *small, *replicas]
 
     def move(self) -> None:
-        """Switch this test server to another port, because its port may be in use, and delete its data."""
+        """Prepare to try again after this test server failed to start. Delete its data, and choose another port in
+        case the old one is taken.
+        """
         super().move()
         shutil.rmtree(self.folder / "data", ignore_errors=True)
         self._forget_client()

@@ -54,7 +54,7 @@ def find_program(engine: str, *names: str, package: str) -> str:
             return found
     if folder:
         raise Misuse(
-            f"the folder {folder} has no {' or '.join(names)}: check the environment variable "
+            f"the folder {folder} has no program named {' or '.join(names)}: check the environment variable "
             f"HOLDFAST_{engine.upper()}_PROGRAMS"
         )
     raise NotInstalled(names[0], package)

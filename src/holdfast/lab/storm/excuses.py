@@ -71,11 +71,11 @@ def surely_waited(
     ``before`` and ``after`` are snapshots of the queue around the removal. ``capacity`` is
     the lock's number of permits.
     """
-    # Find the requests that could have blocked `claim` both before and after its removal. In a FIFO lock, any earlier
-    # request can block. Otherwise only holders can.
+    # Find the rivals of `claim` that appear in both snapshots, since they were there when it was removed. In a FIFO
+    # lock, every earlier request is a rival. Otherwise only holders are.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
-    # If the other requests left too few permits for `claim`, then it was certainly still waiting.
+    # If the other requests left too few permits, `claim` cannot have held the lock when it was removed from the queue.
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
 
 
@@ -125,10 +125,11 @@ def _lost(own: Event, at: float, why: str) -> Event:
 
 
 def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a synthetic delete operation for each stored value and each of the ``flushes``.
+    """Yield fake log entries that describe a test's deliberate data wipes as ordinary deletes. Without them, the
+    consistency checks would report the lost data as a bug.
 
-    A flush is a deliberate wipe of the servers' data in a fault-injection test. The deletes keep the consistency checks
-    from reporting that loss as a bug.
+    ``flushes`` lists the wipes. Each wipe becomes one delete for every stored value that is used in
+    the test's log, ``events``.
     """
     for key in _opened(events):
         for number, flush in enumerate(flushes):

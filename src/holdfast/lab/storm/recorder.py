@@ -130,8 +130,8 @@ class Recorder:
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # The lock was granted without a logged request, as happens when work is assigned automatically. Log one
-            # now, because the checkers expect a request before every grant.
+            # The code that checks the test log expects a request before every acquisition. Some locks are assigned
+            # without a request, such as those of partitions, so log one now.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state

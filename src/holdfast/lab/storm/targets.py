@@ -152,8 +152,8 @@ def _observed_expiry_s(ttl_s: float) -> float:
 
 
 def _etcd_expiry_s(ttl_s: float) -> float:
-    """Return the longest time, in seconds, for which etcd keeps the locks of a dead process whose
-    leases last ``ttl_s`` seconds.
+    """Return how many seconds etcd may take, at most, to free a dead process's locks. ``ttl_s`` is
+    the lease length in seconds.
     """
     # A dead process's lock lasts as long as its etcd lease, which holdfast sets to 1.25 * ttl_s. Rounding up to whole
     # seconds can add 1 s, and etcd can be 0.5 s late in expiring it.

@@ -59,8 +59,8 @@ def as_map(data: object) -> dict[str, Any] | None:
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
     if "points" in fields or [*fields.values()] == [None]:
-        # This part of the config file does not list servers. Either it holds the hash ring option "points", or it is
-        # just an empty heading, such as "servers:" in YAML.
+        # These dict keys only look like server names. "points" is a setting of the hash ring. A single key with no
+        # value is an empty section of the file, such as "servers:" in YAML.
         return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True

@@ -164,8 +164,7 @@ class NodeList:
             self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Finish reading a file that lists servers. Return those servers together with the
-        file's settings, ``options``.
+        """Return the servers collected from a nodes file, bundled with the file's settings, ``options``.
 
         Raise `Misuse` if only some servers have a weight. Also raise it if there are no servers,
         citing the file position ``at``.

@@ -13,8 +13,7 @@ def describe_excess(error: Exception) -> str:
     """Return a message that says which limit of Python a JSON or TOML file exceeded, given the
     ``error`` that the parser raised.
     """
-    # The possible reasons are that the file needs too much memory, is nested too deeply, or contains a
-    # number with too many digits.
+    # The parser can hit three limits: available memory, depth of nesting, and the number of digits in an integer.
     if isinstance(error, MemoryError):
         return "there is not enough memory to read this file"
     if isinstance(error, RecursionError):

@@ -32,7 +32,8 @@ _OTHER_FORMAT = re.compile(r"""[<>|;`“”„‘’]|^[{}]|^//|^["']|["':]$|^\[
 
 def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
     """Parse a list of server names such as ``a,b,c``, or ``a=2,b=1`` with weights."""
-    # Unless `exact` is true, reject server names that look like mistakes, such as "---".
+    # `exact` means that server names are taken literally. Otherwise, names that look like mistakes,
+    # such as "---", are rejected.
     nodes = NodeList(text, exact=exact)
     at = len(text.text) - len(text.text.lstrip())
     weight: str | None = None

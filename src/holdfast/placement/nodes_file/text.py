@@ -85,8 +85,8 @@ class NamedText:
         """Return the offset of ``word`` in this text, or None if it is not found. Only whole
         words outside comments match.
 
-        The search begins at the offset ``start``, and skips the first ``nth`` matches. ``behind`` is a regular
-        expression that must match right after the word.
+        The search begins at the offset ``start``. ``nth`` selects the match: 0 for the first, 1 for the second. The
+        word must be followed by text that matches the regular expression ``behind``.
         """
         # The JSON and TOML parsers do not report where a value is. To give its position in an error message, we
         # have to search the raw text.
@@ -127,8 +127,8 @@ def read_text(path: str) -> NamedText:
             data = file.read(MAX_BYTES + 1)
     except FileNotFoundError:
         raise Misuse(
-            f"{path}: there is no such file; if you meant node names, separate them with commas, as in a,b,c "
-            f"(a single name needs a trailing comma: {path},)"
+            f"{path}: there is no such file; give either a file that lists the nodes, or node names separated "
+            f"by commas, as in a,b,c (a single name needs a trailing comma: {path},)"
         ) from None
     except OSError as error:
         raise Misuse(f"{path}: {error.strerror}") from None

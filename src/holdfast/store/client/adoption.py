@@ -41,8 +41,8 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     stores = Counter(marker.store for marker in markers.values())
     if not stores:
         raise Misuse(
-            f"there is nothing to adopt, because the store {map.name!r} does not exist on the given nodes: to "
-            "create a new store, leave out --adopt"
+            f"--adopt needs an existing store, but the store {map.name!r} does not exist on the given nodes, "
+            "so there is nothing to adopt: to create a new store, leave out --adopt"
         )
     if len(stores) > 1:
         raise Misuse(
@@ -53,15 +53,15 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     if replace(found, in_cell=False).is_static and found.store != _static_id(map):
         raise Misuse(
-            "the existing store was created with different settings: run `holdfast store create --adopt` "
-            "again with its original node names, weights, zones, replicas, quorum sizes and partitions (a "
-            "cache usually has --replicas 2 --write 1 --read 1)"
+            "the existing store was created with different settings from those you gave: run `holdfast store "
+            "create --adopt` with its original node names, weights, zones, replicas, quorum sizes and "
+            "partitions (a cache usually has --replicas 2 --write 1 --read 1)"
         )
     for name, marker in markers.items():
         if not marker.belongs_to(name):
             raise Misuse(
-                f"the node that you named {name} had another name in the existing store: give each node its "
-                "original name, as in the code or command that created the store"
+                f"you named a node {name}, but it had another name when the store was created: give each node "
+                "its original name, as in the code or command that created the store"
             )
     for name in markers:
         await _check_records(access, found, name)
@@ -89,7 +89,7 @@ async def _check_records(access: RunningStore, map: StoreMap, name: str) -> None
             )
         if not any(name in names for names in map.sets(key.partition)):
             raise Misuse(
-                f"cannot adopt the existing store with these settings, because some keys on the node {name} "
-                "would belong to other nodes: specify the same nodes, weights, zones and number of replicas "
-                "as the store had before"
+                "the settings given with --adopt do not match the existing data, because they assign some "
+                f"keys now on the node {name} to other nodes: specify the same nodes, weights, zones and "
+                "number of replicas as the store had before"
             )

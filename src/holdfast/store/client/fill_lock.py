@@ -43,11 +43,11 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return how many seconds to wait for the lock that guards computing a missing cache
-    value. The limit is ``wait_s``.
+    """Return how many seconds to wait for the lock that guards computing a missing cache value. Normally this is
+    `REACH_S` or ``wait_s``, whichever is less.
 
-    While the lock server is down, return None: do without the lock. Now and then return 0 instead: try the lock once,
-    in case the server is back.
+    While the lock server is down, return None to tell the caller to skip the lock. Every `RETRY_S` seconds, return 0
+    instead, so that one caller checks whether the server is back.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:

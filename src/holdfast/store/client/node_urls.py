@@ -72,8 +72,8 @@ async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[st
     # Tell every server that the configuration has a new version, so that it can alert clients that use the old one. An
     # empty write does this, because every write carries the version in `map.origin`.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # A server at a new address may be a copy of the old one, without the latest writes. Mark it as out of
-    # date, so that it gets repaired.
+    # An operator may have moved a server by copying its data to a new machine. That copy would lack the latest writes,
+    # so mark the server as needing repair.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)

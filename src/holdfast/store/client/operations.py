@@ -66,7 +66,8 @@ class StoreOperations:
         registers: RegisterProtocol,
         health: NodeHealth,
         *,
-        # If true, reads favour the fastest replicas. Otherwise a key is always read from the same ones.
+        # If true, spread the reads of a key over its replicas, favouring the fastest. If false, try a key's
+        # replicas in a fixed order.
         spread: bool,
         # Converts an expiry time from the servers' clock, in milliseconds, to this machine's clock, in seconds.
         own_s: Callable[[int], float] = lambda node_ms: node_ms / 1000,

@@ -143,8 +143,8 @@ class KeyScan:
             if len(names) < (needed if map.strict else 1):
                 why = "; ".join(str(error) for error in self._failed.values())
                 raise Unavailable(
-                    f"store {map.name!r}: cannot list all keys, because too few nodes answer; state of the "
-                    f"nodes that are needed: {why or 'none is ready'}"
+                    f"store {map.name!r}: cannot list all keys, because too few nodes answer; of the nodes "
+                    f"needed, {why or 'none is ready'}"
                 )
             for name in names:
                 chosen[name].add(partition)
@@ -190,10 +190,10 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look up the keys in ``found`` on the servers that this key listing has yet to visit. This helps
-        to list each key only once.
+        """Check which of the keys in ``found`` also exist on the servers that this scan has yet to visit. Return a dict
+        from each key to its metadata on each of those servers.
 
-        Return a dict from each key to its metadata on each of those servers.
+        The scan uses the result to avoid listing a key once per replica.
         """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:

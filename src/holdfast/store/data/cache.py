@@ -72,8 +72,8 @@ class ValueCache:
         # A key normally has just one set of replicas. While the store is being rebalanced, it may have a second set,
         # which ends up in `others`.
         (names, *others) = map.sets(map.partition(key))
-        # Do not cache the key if it could be written without this client being notified. That can happen during
-        # rebalancing, or if the replicas that do not notify us are enough for a write quorum.
+        # Cache the key only if every write to it will reach a replica that notifies this client. That is not guaranteed
+        # during rebalancing, or if the other replicas can form a write quorum by themselves.
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
         ticket = object()

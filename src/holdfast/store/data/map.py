@@ -330,8 +330,8 @@ def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, S
     if not isinstance(nodes, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
             f"nodes must be a list of URLs, not {type(nodes).__name__}: for example, ['redis://r1', "
-            "'redis://r2', 'redis://r3']; a client from holdfast.connect also works (use aio.connect for an "
-            "asyncio store)"
+            "'redis://r2', 'redis://r3']; instead of the list, you can pass a client from holdfast.connect "
+            "(from aio.connect for an asyncio store)"
         )
     servers: dict[str, Server] = {}
     for url in nodes:

@@ -58,8 +58,8 @@ class ReadValues(NamedTuple):
 class ValuesReply(NamedTuple):
     """A server's reply to a read of many keys, with the stored records still as raw bytes."""
 
-    # `marker` holds the replying server's status as raw bytes, such as whether its data is complete. It is None if the
-    # server is new or has lost its data.
+    # A serialized `NodeMarker`, which says which store the server belongs to and whether it is missing any data. None
+    # if the server is new or has lost its data.
 
     marker: bytes | None
     records: Sequence[bytes | None]
@@ -340,8 +340,8 @@ class NodeRefusal(NamedTuple):
     # One of three constants. `UNKNOWN_NODE`: the server is not part of any store. `FOREIGN`: it belongs to another
     # store. `CLIENT_OUTDATED`: it knows a newer list of the store's servers.
     why: str
-    # Details of the refusal. If the client has reached the wrong key-value store, this is that store's ID. If the
-    # client's configuration is outdated, this is the newer version number.
+    # For a `FOREIGN` refusal, the ID of the store that the server belongs to. For `CLIENT_OUTDATED`, the version number
+    # of the server's newer configuration.
     said: str = ""
 
 

@@ -182,7 +182,7 @@ def number_as_value(number: int) -> bytes:
     return b"%d" % number
 
 
-_MOST_DIGITS = 4000  # Python does not convert much longer numbers to text or back
+_MOST_DIGITS = 4000  # By default, Python's int() and str() refuse numbers of over 4300 digits.
 _NUMBER = re.compile(rb"[+-]?[0-9]{1,%d}" % _MOST_DIGITS)
 _TOO_LARGE = 10**_MOST_DIGITS
 

@@ -116,11 +116,12 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Run the operation ``page(cursor)`` for each page of a server's records, for example to
-    copy them to other replicas.
+    """Go through a server's records page by page, for example to copy them to other replicas.
 
-    ``access`` executes the operations, and ``counts`` adds up their statistics. ``between`` is awaited after each page.
-    ``effort`` is the fraction of time spent working rather than sleeping.
+    ``page(cursor)`` builds the requests for one page, and the client ``access`` sends them. After each page, its
+    statistics are added to ``counts``, and ``between()`` is awaited.
+
+    ``effort`` limits the load: 0.25 means work a quarter of the time, and sleep the rest.
     """
     cursor = 0
     while True:

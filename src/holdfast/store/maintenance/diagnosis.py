@@ -185,13 +185,13 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         markers = {name: marker for name, marker in markers.items() if name not in evicting}
         unusable |= evicting
     if map.is_static and not markers and not served:
-        # Empty servers may be new, or may have just lost their data in a crash. Wait `young` more milliseconds before
-        # treating them as new, so that running clients can notice a loss.
+        # Servers that started moments ago may be empty because they crashed. Clients that were using them need time to
+        # notice that. `young` is the number of milliseconds left before the servers may be treated as new.
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # Do not create a new store on the empty servers yet: some server is down, misconfigured or just
-            # restarted. An address may be wrong, or data may have been lost. Once the store exists, its list of
-            # servers is hard to correct.
+            # A server is down, misconfigured or just restarted, so an address may be wrong or data may be
+            # lost. Do not enrol the empty servers (`blank`) in a new store yet, because its server list
+            # would be hard to correct later.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -279,10 +279,12 @@ def counts(marker: NodeMarker | None) -> bool:
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose the servers from which to copy data to the server ``name``. The candidates are the replicas ``names``.
+    """Choose which replicas to copy from when restoring the server ``name``. Return None if too few are healthy.
 
-    Together they must have every acknowledged write. For example, if writes go to 2 of 3 replicas, any 2 will do.
-    Return None if too few are healthy, according to their status records, ``markers``.
+    ``names`` lists the candidates, and ``markers`` gives their health.
+
+    Every acknowledged write must be on at least one chosen replica. For example, if each write reaches 2 of 3
+    replicas, reading any 2 finds it.
     """
     # Keep only the replicas that count towards a quorum: those that are up and have not lost their data.
     others = [other for other in names if other != name and counts(markers.get(other))]

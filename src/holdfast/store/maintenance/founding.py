@@ -60,8 +60,9 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
     Such a server is marked as new in ``markers``, the current status records. But ``history`` shows
     that it was in use before.
     """
-    # With a hard-coded server list (`is_static`), clients set up empty servers automatically, so a wiped server can
-    # pass for a new one. That matters only if the data must not be lost (`strict`).
+    # Skip the check unless this mistake is both possible and harmful. It is possible with a hard-coded
+    # server list (`is_static`), where clients set up empty servers automatically. It is harmful if the store
+    # must not lose data (`strict`).
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -82,10 +83,10 @@ def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many more milliseconds to wait before treating empty servers as new. ``replies`` has their uptimes,
-    which must reach `FOUNDING_MS`.
+    """Return the milliseconds left until every server in ``replies`` has been up for `FOUNDING_MS`.
 
-    The servers may have just lost their data in a crash. The wait gives clients that were using them time to notice.
+    No replicated store may be created on them before then. They may be empty only because they just crashed, and their
+    existing clients need time to notice the data loss.
     """
     if not (map.is_static and map.strict):
         return 0
@@ -94,10 +95,10 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Return the label for an empty server that joins the replicated store: `RETURNED` if it counts as having
-    lost its data, or else `NEW`.
+    """Return whether to label an empty server `NEW` (never used) or `RETURNED` (lost its data) when it joins
+    the replicated store ``map``.
 
-    ``served`` says whether the store has been in use before. ``map`` is the store's configuration.
+    Data loss is assumed if the store has been in use before (``served``) and is not just a cache.
     """
-    # A cache (`strict` is off) is allowed to lose data, so its empty servers always count as `NEW`.
+    # `RETURNED` would flag a data loss. A cache (`strict` is off) is allowed to lose data, so it never needs that flag.
     return RETURNED if served and map.strict else NEW

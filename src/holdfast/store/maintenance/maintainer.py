@@ -103,8 +103,8 @@ class StoreMaintainer:
         as copying data, is left to background maintenance.
         """
         await self.round()
-        # Wait a few seconds before creating a store on servers that have just started, since they may have lost an old
-        # store in a crash. That gives clients of the old store time to notice and record the loss.
+        # Freshly started servers may be empty because they crashed, and creating a new store on them would hide that
+        # data loss. Wait a few seconds, so that clients that were using them can notice the loss and record it.
         until = self._access.now() + 2 * SETTLE_S
         while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
             await self._access.sleep(self.diagnosis.young_ms / 1000)
@@ -220,8 +220,8 @@ class StoreMaintainer:
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Use a random exponential backoff. Restoring a wiped server from other replicas (`FILL`) waits an extra
-        # `SETTLE_S`, so that writes in flight reach those replicas first.
+        # Back off exponentially, with jitter. Wait `SETTLE_S` seconds longer if the task is to restore a wiped server
+        # (`FILL`). Writes from just before the wipe need that time to reach the replicas that it will be restored from.
         return (SETTLE_S if need.what == FILL else 0.0) + chance * MOST_DELAY_S * 2.0 ** min(self._tries[need], 4)
 
     async def _try(self, need: NodeNeed) -> bool:
@@ -255,8 +255,8 @@ class StoreMaintainer:
                 need.detail,
             )
         elif need.what == FOUND:
-            # The client remembers which servers have been in use, in order to detect data loss later. Add these servers
-            # before they accept their first write, or the loss of that write could go unnoticed.
+            # A client detects data loss when a server that it remembers as used turns up empty. So remember these
+            # servers as used now, before they can accept a write and lose it.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -264,8 +264,8 @@ class StoreMaintainer:
         elif need.what == FORGOT:
             await begin_again(access, map, name, incarnation, RETURNED)
             log.warning(
-                "store %s: node %s is not new, as was first assumed, but has lost its data; the data will be "
-                "copied back from the other nodes automatically",
+                "store %s: node %s lost its data and was mistaken for a new node; its data will be copied "
+                "back from the other nodes automatically",
                 store,
                 name,
             )
@@ -309,7 +309,8 @@ class StoreMaintainer:
         """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # The saved writes may be incomplete, so also mark this replica as needing a full repair.
+            # `holder` may have kept only some of the writes that `name` missed, so also mark
+            # `name` as needing a full repair.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
@@ -338,10 +339,10 @@ class StoreMaintainer:
         copy, its ID changes, and it stays out of service.
         """
         access, map, before = self._access, self._access.map, self.diagnosis
-        # A client that is restoring a server's data keeps resetting that server's age to 0. So a low age suggests that
-        # another client is already restoring this server.
+        # While a client restores a server, it sends that server heartbeats. `ages` then holds the milliseconds since
+        # the last one. A recent heartbeat suggests that another client is already doing this work.
         if before.ages.get(name, 0) <= CLAIMED_MS:
-            # An unreachable server has no known age, and is not restored now either.
+            # An unreachable server also ends up here: it is missing from `ages`, so the lookup gives 0.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:
@@ -411,11 +412,11 @@ class StoreMaintainer:
     async def _pages(
         self, page: Callable[[int], Operation[CopyPage]], renew_claim: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """Process all records on one server in batches, for example to copy them. ``page(cursor)`` returns
-        the work to do for one batch.
+        """Go through a server's records in batches, for example to copy them. ``page(cursor)`` builds
+        the requests for one batch.
 
-        This can take long, so health checks continue between batches. The optional callback ``renew_claim`` is called
-        regularly too, to tell other clients that the work is still under way.
+        This can take long, so health checks continue between batches. ``renew_claim`` is an optional heartbeat
+        callback, which tells other clients that the work is still under way.
         """
         claimed_at = self._access.now()
 

@@ -285,10 +285,11 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Plan a rebalancing of the store: choose which servers to copy from and to, for each group of keys in ``pending``.
+    """Plan a rebalancing of the replicated store: choose the servers to copy each shard from and to.
 
-    ``map`` lists the old and the new servers, and ``markers`` has their health. ``random`` is only passed on
-    to the returned `CopyJob`.
+    ``pending`` holds the numbers of the shards that have yet to move. ``map`` lists their old and new
+    servers, and ``markers`` says which are healthy. ``random`` is a random number generator, stored in the
+    plan for use during the copy.
     """
     # If too few of a partition's servers are available, it is left out of this copy plan, and has to move later.
     sources: dict[int, Sequence[str]] = {}

@@ -25,11 +25,11 @@ from .sending import checked, send, send_all
 
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
-    """Add the server ``name`` to a replicated key-value store. The server counts as `EMPTY` until its share of the
-    data has been copied to it.
+    """Add the server ``name`` to the replicated store described by ``map``, using the client ``access``. The server
+    stays marked as empty until its share of the data has been copied to it.
 
-    ``began_as`` is the reason why it needs that copy. It is new (`NEW`), has lost its data (`RETURNED`), or is too
-    far out of date (`STALE`).
+    ``began_as`` says why it starts empty: `NEW` (never used), `RETURNED` (lost its data) or
+    `STALE` (its data was too old).
     """
     incarnation = new_incarnation(name, began_as, random_id(access))
     await access.execute(send(name, JoinStore(map.origin, EMPTY, incarnation)))
@@ -92,11 +92,11 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Put a store's empty servers into service without restoring their data, and return their names. Acknowledged
-    writes may be lost for good.
+    """Put a replicated store's empty servers into service without restoring their data, and return their names.
+    Acknowledged writes may be lost for good.
 
-    ``began_as`` records why they are empty: `RETURNED` means wiped, and `NEW` means never used. Never label a wiped
-    server `NEW`, or clients that remember it will stop using it.
+    ``began_as`` labels them as `RETURNED` (came back without their data) or `NEW` (never used). Never label a wiped
+    server `NEW`: its earlier clients would take that for an undetected data loss, and stop using it.
     """
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():

@@ -110,7 +110,7 @@ class ProbeMemory:
         server last missed a write. ``map`` is the store's list of servers.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # A store without overlapping quorums (not `strict`) may serve a read from one stale server. To be safe, it
-        # counts unanswered writes as missed. A `strict` store counts only refused writes.
+        # Choose which failed writes mark a replica as needing repair. With overlapping quorums (`strict`), only refused
+        # writes do. Otherwise unanswered writes do too, because a read may then rely on a single stale replica.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

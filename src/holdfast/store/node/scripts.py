@@ -270,7 +270,8 @@ return ahead == 0 and 1 or 0
 # KEYS[3]: the set of all replicas with writes saved here.
 # ARGV: the store's ID, the client's configuration version, the replica's name, then pairs of key and value.
 # Reply: the number of writes saved.
-# If memory runs out, the script just stops. An error would fail all other requests in the client's batch too.
+# If memory runs out, the remaining writes are dropped without an error, since an error would fail all other requests
+# in the client's batch too.
 STORE_HINTS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end

@@ -88,18 +88,18 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return a fail-fast timeout in seconds for reading or writing ``keys`` while some of their replicas are down.
+        """Return a shortened timeout, in seconds, for a read or write of ``keys`` when some of their replicas are down.
         Return None if all are up.
 
-        ``needed`` is the quorum size. If too few replicas are up for a quorum, the timeout is very
+        With at least ``needed`` replicas up, a quorum is possible and the timeout is `PARTLY_S`. With fewer, it is very
         short, or 0 for "do not try".
         """
         # Some of the servers that this client had given up on may have recovered, so stop counting those as down.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
-            # The user has asked for requests to fail fast during an outage. So if any replica is down, shorten the
-            # request timeout to `PARTLY_S`, even though a quorum is still possible. None keeps the normal timeout.
+            # Enough replicas are up for a quorum. If all are up, keep the normal timeout (None). If some are down, use
+            # a shorter one (`PARTLY_S`), because the option `fail_fast` asks for no long waits during an outage.
             return None if all(map(self.given_up.isdisjoint, sets)) else PARTLY_S
         # Too many replicas are down for a quorum. Give the request a very short timeout, `TRIAL_S`, just to test
         # whether they are back.
@@ -230,10 +230,11 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Fail fast if replicas of ``keys`` are known to be down. This applies only with the option ``fail_fast``.
+        """Shorten the timeout of this read or write if any replica of ``keys`` is known to be down. This applies only
+        with the option ``fail_fast``.
 
-        Shorten the timeout of this read or write. If fewer than ``needed`` replicas are up, and a request has just
-        failed for that reason, raise `Unavailable` instead.
+        Raise `Unavailable` if trying is pointless: fewer than ``needed`` replicas are up, and a recent
+        request failed for that reason.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)

@@ -255,8 +255,8 @@ class ReadPoll(QuorumPoll):
         ``marker`` is the status that the server has just reported, including its ID. A wiped server claims to be new,
         and has a different ID from the one that this client remembers.
         """
-        # Trust the server if its ID (`incarnation`) is unchanged. Also trust it if it is not labelled `NEW`, because
-        # any data loss has then already been detected.
+        # A changed ID (`incarnation`) means that the server was wiped. That is a problem only if it also claims to be
+        # brand new (`NEW`). Otherwise the store already knows about the data loss.
         if self._incarnations.get(name, marker.incarnation) == marker.incarnation or marker.began_as != NEW:
             return True
         # Leave this server out of the quorum, since it may have lost writes. Background maintenance will check

@@ -289,9 +289,9 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # The write missed its quorum, but may still have taken effect. A blind retry could then
-                            # overwrite another client's newer value. So retry through Paxos, which first checks
-                            # whether the write took effect.
+                            # The write was not confirmed, but some replica may have stored it. Resending it with a
+                            # higher version could overwrite another client's newer value. So retry through Paxos, which
+                            # first checks whether the write took effect.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))
@@ -321,9 +321,9 @@ class RegisterProtocol:
         map = self.map
         if not map.strict:
             raise Unsupported(
-                f"{what} does not work in a cache, and the store {map.name!r} is configured as one "
-                f"(replicas={map.replicas}, write={map.write}, read={map.read}); this operation needs read + "
-                "write > replicas and 2 * write > replicas"
+                f"{what} does not work in a cache: the store {map.name!r} counts as a cache because its "
+                f"quorums need not overlap (replicas={map.replicas}, write={map.write}, read={map.read}); use "
+                "a store with read + write > replicas and 2 * write > replicas"
             )
         return RecordKey(map.partition(key), key), self._context.begin(until)
 

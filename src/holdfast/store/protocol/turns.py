@@ -45,9 +45,10 @@ class Turn(NamedTuple):
 
 
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
-    """Wait in line behind other clients that are updating ``key``, to avoid write conflicts.
+    """Wait for this client's turn to update ``key``, and return a ticket to pass to `end` afterwards. Clients take
+    turns to avoid write conflicts.
 
-    Raise `Unavailable` if the deadline of the operation ``run`` passes first.
+    ``run`` is the update in progress. Raise `Unavailable` if it times out while waiting.
     """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]

@@ -160,7 +160,8 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # Replicas that have been refusing writes are still tried, since even a full server accepts deletions.
+            # A replica that has been refusing writes may just be out of memory. It would then still accept
+            # deletions, so it is not skipped.
             for name in health.refusing.intersection(self._sent):
                 # This replica may refuse the writes again, so have another server keep a copy for later delivery.
                 away.setdefault(name, []).extend(self._sent[name])
@@ -175,9 +176,10 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Send a write even to replicas that seem to be down, if it needs them for a quorum.
+        """Send a write even to replicas that seem to be down, if the other replicas are too few for a quorum.
 
-        ``away`` has the unsent writes for each such replica. Those that must be sent are moved to ``self._sent``.
+        ``away`` maps each seemingly down replica to the writes held back from it. Writes that must go out after all
+        are moved to ``self._sent``.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -197,9 +199,8 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # Clients learn that a replica is stale from the writes that other servers hold for it. A store
-            # without overlapping quorums (not `strict`) relies on that. So if there is no spare server, let
-            # another replica hold the write.
+            # If no spare server can hold the write, a cache (not `strict`) lets another replica hold it. A cache has no
+            # overlapping quorums, so it relies on held writes to show clients that `name` is stale.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -224,8 +225,8 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # The replica rejected this write as outdated (`FENCED`). In a cache, that is not an error. Count the
-                # write as successful but already overwritten (`NEWER`).
+                # `FENCED` means that the replica rejected the write because its version is too old. A cache (not
+                # `strict`) may lose writes, so count this one as stored and then overwritten (`NEWER`).
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:

@@ -86,7 +86,8 @@ class AsyncStoreLink:
         """Send the requests in ``step`` to their servers in parallel, as one round trip of a quorum read or write.
         Return the answers that arrive by the time ``until``.
         """
-        # The caller may ask for an updated list of servers (`FetchNewMap`), instead of passing requests to send.
+        # One kind of `step` carries no requests: `FetchNewMap` tells this client to reload
+        # its outdated list of servers.
         if type(step) is FetchNewMap:
             return await self._newer_map(step.epoch)
         assert type(step) is Round

@@ -152,8 +152,8 @@ class StoreConnections:
         That is always the case, because a broken connection is reopened automatically.
         """
         if self._redis is not None:
-            # Read any late replies to earlier requests, since they show which servers are alive. An item with the index
-            # `PROGRESS` and a true `reply` means that some bytes came from that server.
+            # Check for late replies to earlier requests, since any data from a server proves that it is alive.
+            # `receive` reports "some bytes arrived" as `(node, PROGRESS, True)`.
             for node, index, reply in self._redis.receive(0.0):
                 if index == PROGRESS and reply:
                     self._servers.health.mark_alive(node)

@@ -184,11 +184,12 @@ class RoundProgress:
         return hedge(self.answers)
 
     def finish(self, silent_s: Callable[[str], float]) -> None:
-        """Stop waiting for replies to a batch of parallel requests, and record which servers timed out or
-        were never sent their write.
+        """Stop waiting for replies to a batch of parallel requests, and update each server's health record.
 
-        ``silent_s(name)`` returns how many seconds a server has been unresponsive. After a long silence, it counts as
-        timed out even before the deadline.
+        A server that has not replied counts as timed out if the deadline has passed, or if it has been silent too long.
+        ``silent_s(name)`` returns that silence in seconds.
+
+        A server has missed a write if its connection did not open in time to send the write.
         """
         # A server that has not replied has not necessarily timed out. The wait may have ended early, because
         # enough other servers answered.

@@ -49,5 +49,7 @@ def seats(request: pytest.FixtureRequest, store: DocumentStore) -> Iterator[Call
 
 @pytest.fixture
 def seat(seats: Callable[..., Seat]) -> Seat:
-    """Provide a `Seat` (a test client of the store under test), as a pytest fixture."""
+    """Provide one client of the document store being tested, as a pytest fixture. Tests that need several clients use
+    the factory fixture ``seats``.
+    """
     return seats()

@@ -83,7 +83,8 @@ class Loop:
 
 
 class Seat:
-    """A test client of the engine under test, which records the notifications that it receives.
+    """A client with which conformance tests send requests to a lock server, ``engine``. It records the
+    notifications that it receives.
 
     With ``loop``, it uses asyncio connections that run on that event loop. Otherwise it uses blocking connections.
     """
@@ -192,7 +193,7 @@ class Seat:
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:
             return self.renew(turnstile, id).wanted
-        # A new holder must know from the start that others are waiting. So check that this notification (WANTED)
-        # arrived before the grant (ADMITTED).
+        # Check the order of the notifications: "others are waiting" (WANTED) must come before "lock granted"
+        # (ADMITTED). Otherwise the new holder would at first believe that nobody is waiting.
         told = [signal.kind for signal in self.signals if signal.key == id]
         return WANTED in told[: told.index(ADMITTED)]

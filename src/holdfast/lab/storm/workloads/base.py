@@ -66,9 +66,9 @@ class Workload:
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether ``key`` is the name of a lock or a server-side value that this workload uses.
+        """Return whether ``key`` names a lock or a server-side value that this test workload uses.
 
-        Names of local files do not count, because files are checked separately.
+        Some workloads also write local files. Those have their own consistency check, so their names give False.
         """
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 

@@ -72,8 +72,9 @@ class CellWorkload(Workload):
                 done["version"] = found.version
 
     def _write_some(self, lease: Lease) -> None:
-        """Use ``lease`` to get write access to the value that a fault-injection test's processes share. Then write it a
-        random number of times, and log each operation.
+        """Write a test's lock-protected value a random number of times, and log each operation.
+
+        ``lease`` proves that this process holds the lock. It is first used to ask the server for write access.
         """
         self.former = claim_state = claim_state_of(self.client.session, lease)
         with self.recorder.call("open", KEY, **_opening_fields(claim_state)) as done:
@@ -85,8 +86,8 @@ class CellWorkload(Workload):
             self._put(opened, done["id"])
 
     def _open_late(self, former: ClaimState) -> None:
-        """Request write access to a lock-protected value with ``former``, a lease that has already ended. This tests
-        how the server treats a stale lock holder.
+        """Test how the server treats a stale lock holder. Pretend to still hold the expired or released lease
+        ``former``, and ask to write the value that the lock protects.
 
         The result goes into the test's event log.
         """
@@ -104,9 +105,10 @@ class CellWorkload(Workload):
             done |= {"value": _text(reply.value), "version": reply.version}
 
     def _put(self, opened: OpenCell, call: str) -> None:
-        """Write a unique string through the handle ``opened``, and add the write to a fault-injection test's event log.
+        """Write a new, unique string to a test's lock-protected value, and log the write.
 
-        ``call`` is the id of the logged operation that created the handle.
+        ``opened`` is a write handle for that value. ``call`` is the id of the logged
+        operation that returned the handle.
         """
         value = f"{self.member.who}-{next(self._numbers)}"
         with self.recorder.call("put", KEY, under=call, value=value) as done:

@@ -37,10 +37,9 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Update the workload's data once, for example by incrementing a counter. The caller
-        holds the lock, with ``lease``.
+        """Make one update to a test's data, such as incrementing a counter. The caller holds the lock, with ``lease``.
 
-        Subclasses must update two copies: one on the server, and one in a plain file. The file shows what goes
-        wrong without fencing tokens.
+        Subclasses must update two copies. The copy on the server rejects writes from former lock holders. The copy in a
+        plain file accepts them, and so shows the damage that fencing tokens prevent.
         """
         raise NotImplementedError
