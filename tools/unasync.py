@@ -71,7 +71,7 @@ PHRASES = {
     r"An\s+asyncio\s+or\s+trio\s+client": "A blocking client",
     "process, event loop and trio run": "process",
     r"Each\s+event\s+loop\s+gets(\s+)its\s+own\s+connections\.": r"They all share\1its connections.",
-    r"\s+They\s+may\s+be\s+coroutine\s+functions\.": "",
+    r"\s+Callbacks\s+may\s+be\s+coroutine\s+functions\.": "",
     r"await (?=cell\[key\])": "",
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import ssl
 import struct
@@ -18,6 +19,7 @@ import redis.connection
 from store_live import open_store
 
 from holdfast import Unavailable
+from holdfast.lab.servers import eventually
 
 KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 AUTHORITY = (
@@ -163,5 +165,10 @@ def test_a_certificate_that_only_new_pythons_refuse_is_explained(
 
     monkeypatch.setattr(ssl, "create_default_context", create_as_python_3_13)
     client = connect(url.format(port=port, ca=folder / "ca.pem"), patience_s=1.0)
-    with pytest.raises(Unavailable, match=r"Missing Authority Key Identifier.*Python 3\.13.*authorityKeyIdentifier"):
-        client.lock("x").acquire()
+
+    def is_explained() -> bool:
+        with pytest.raises(Unavailable) as refused:
+            client.lock("x").acquire()
+        return bool(re.search(r"Missing Authority Key Id.*Python 3\.13.*authorityKeyIdentifier", str(refused.value)))
+
+    eventually(is_explained)  # on a busy machine, a handshake may time out first

@@ -146,7 +146,7 @@ def test_at_a_terminal_it_asks_and_asks_again_what_is_no_answer(on: Commands) ->
     assert "Where do the programs run that use the lock?" in shown
     assert "In how many data centres" in shown
     assert "If a whole data centre is lost" in shown
-    assert "'wast' is not one of the valid answers: waste, cell, token, unguarded" in shown
+    assert "'wast' is not one of the valid answers; choose from: waste, cell, token, unguarded" in shown
     assert out.lstrip(" ").startswith("SQLite file; ")  # old releases of click print the space after a prompt here
     assert "--machines one --double waste --survive nothing" in out
     code, out, shown = at_a_terminal(on, "0\n12\n" + "\n" * 8, "choose", "ring")
@@ -166,7 +166,7 @@ def test_without_a_terminal_and_without_flags_it_says_which(on: Commands) -> Non
 def test_a_wrong_value_is_one_line_that_lists_what_is_known(on: Commands) -> None:
     done = on.run("choose", "lock", "--machines", "one", "--survive", "flood")
     assert (done.code, done.out, done.err.count("\n")) == (2, "", 1)
-    assert "'flood' is not one of the valid answers: restart, power, node, nothing" in done.err
+    assert "'flood' is not one of the valid answers; choose from: restart, power, node, nothing" in done.err
 
 
 ONE = ("lock", "--machines", "one", "--double", "waste")
@@ -177,10 +177,10 @@ ONE = ("lock", "--machines", "one", "--double", "waste")
     [
         (("ring",), "add --nodes N \\(How many nodes"),
         (("lock", "--machines", "one"), r"add --double waste\|cell\|token\|unguarded"),
-        (("lock", "--machines", "two"), "'two' is not one of the valid answers: one, many"),
+        (("lock", "--machines", "two"), "'two' is not one of the valid answers; choose from: one, many"),
         (
             ("lock", "--running", "mysql"),
-            "'mysql' is not one of the valid answers: redis, redis-synced, postgres, etcd, zookeeper",
+            "'mysql' is not one of the valid answers; choose from: redis, redis-synced, postgres, etcd, zookeeper",
         ),
         (("lock", "--contenders", "0"), "from 1 to"),
         (("lock", "--hold-ms", "nan"), "not nan"),
@@ -190,7 +190,10 @@ ONE = ("lock", "--machines", "one", "--double", "waste")
         (("ring", "-n", "0"), r"from 1 to 1e\+06, not 0"),
         (("ring", "-n", "no-such-file"), "there is no such file"),
         (("ring", "-n", "3", "--replicas", "4"), "--replicas 4 is too many for 3 nodes"),
-        (("ring", "-n", "3", "--agree", "us"), "'us' is not one of the valid answers: names, state, libmemcached"),
+        (
+            ("ring", "-n", "3", "--agree", "us"),
+            "'us' is not one of the valid answers; choose from: names, state, libmemcached",
+        ),
         (("ring", "-n", "20001", "--measure"), "at most 20,000 nodes"),
     ],
 )

@@ -339,7 +339,7 @@ def test_other_algorithms_are_planned_by_keys(paths: bytes) -> None:
     assert {line.rsplit(b"\t", 1)[1] for line in done.stdout.splitlines()} == {b"d"}
     told = run("plan", "--before", "a,b,c", "--after", "a,b,c,d", "--algorithm", "rendezvous", "--summary")
     assert told.returncode == 2
-    assert b"not by ranges of hashes" in told.stderr
+    assert b"cannot list the ranges of hashes" in told.stderr
     assert b"`holdfast plan` on stdin" in told.stderr
 
 

@@ -314,7 +314,7 @@ def test_the_command_founds_plans_applies_shows_and_repairs(
         assert "does not answer" in done.out
         done = commands.run("store", "repair", "s")
         assert done.code == 1
-        assert "not compared with the other copies: " in done.err
+        assert "the repair skipped these nodes, because they are not in service: " in done.err
     finally:
         commands.close()
 

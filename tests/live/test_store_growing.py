@@ -24,7 +24,7 @@ def test_an_engine_takes_over_the_list_in_code_and_then_nodes_can_be_added(tmp_p
     ):
         listed.set_many(VALUES)
         with pytest.raises(
-            Misuse, match="the original node names, weights, zones, replicas, quorum sizes and partitions"
+            Misuse, match="its original node names, weights, zones, replicas, quorum sizes and partitions"
         ):
             StoreAdmin.create(hf, "s", urls[:3], adopt=True, **wrong)
         with pytest.raises(Misuse, match="there is no store"):
@@ -40,6 +40,6 @@ def test_an_engine_takes_over_the_list_in_code_and_then_nodes_can_be_added(tmp_p
             assert store.get_many(["k1", "k2", "k3"]) == {"k1": b"by the engine", "k2": b"by the list", "k3": b"3"}
             assert len(store.map().nodes) == 4
             assert store.count() == len(VALUES)
-            with pytest.raises(Misuse, match=r"is out of date; use ShardedStore\(holdfast"):
+            with pytest.raises(Misuse, match=r"is out of date. To load .* use ShardedStore\(holdfast"):
                 listed.set("k1", b"late")
             assert store.get("k1") == b"by the engine"

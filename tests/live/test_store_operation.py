@@ -300,7 +300,10 @@ def test_all_nodes_are_restarted_one_after_the_other_and_users_notice_nothing(
                 stop(server)
                 server.start()
                 ready = commands.run("store", "wait", name, *listed)
-                assert (ready.code, "any single node may be stopped" in ready.complaint) == (0, True), ready.err
+                assert (ready.code, "it can now tolerate the loss of any single node" in ready.complaint) == (
+                    0,
+                    True,
+                ), ready.err
         finally:
             user.stop()
             commands.close()
@@ -332,7 +335,11 @@ def test_a_list_of_nodes_that_was_lost_is_restored_from_the_nodes(
         store.set_many(KEPT)
         for wrong, options, told in (
             (files, {}, "another number of partitions"),
-            ({**files, "d": f"sqlite:///{tmp_path}/d.db"}, {"partitions": 16}, "would belong to other nodes"),
+            (
+                {**files, "d": f"sqlite:///{tmp_path}/d.db"},
+                {"partitions": 16},
+                "assign some keys now on the node .* to other nodes",
+            ),
             ({**files, "a": files["b"], "b": files["a"]}, {"partitions": 16}, "had another name"),
         ):
             with pytest.raises(Misuse, match=told):

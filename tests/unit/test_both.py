@@ -125,7 +125,7 @@ def test_any_lock_that_is_used_as_one_of_threading_will_do() -> None:
         assert not old.locked()
         with old:
             assert both.try_acquire() is None
-            with pytest.raises(AcquireTimeout, match="waiting for the other library's lock"):
+            with pytest.raises(AcquireTimeout, match="waiting for 'old', the first of the two locks"):
                 both.acquire(timeout_s=0.01)
         with both:
             pass

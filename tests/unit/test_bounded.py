@@ -199,7 +199,7 @@ def test_without_nodes_keys_are_kept_until_there_are_some() -> None:
     bounded.place("k2")
     ring.remove_node("a")
     for refused in (lambda: bounded.place("k1"), lambda: bounded.place("k3"), bounded.settle):
-        with pytest.raises(Misuse, match="no nodes"):
+        with pytest.raises(Misuse, match=r"(no nodes|all nodes have been removed).*: call add_node first"):
             refused()
     assert bounded.release("k2") == {}
     ring.add_node("b")

@@ -89,10 +89,10 @@ def test_an_answer_is_one_of_those_that_are_known() -> None:
 @pytest.mark.parametrize(
     ("question", "text", "says"),
     [
-        (SIDE, "up", "'up' is not one of the valid answers: left, right"),
-        (SIDE, "", "'' is not one of the valid answers: left, right"),
-        (SIDE, "nothing", "'nothing' is not one of the valid answers: left, right"),
-        (FAULTS, "a,c", "'c' is not one of the valid answers: a, b, nothing"),
+        (SIDE, "up", "'up' is not one of the valid answers; choose from: left, right"),
+        (SIDE, "", "'' is not one of the valid answers; choose from: left, right"),
+        (SIDE, "nothing", "'nothing' is not one of the valid answers; choose from: left, right"),
+        (FAULTS, "a,c", "'c' is not one of the valid answers; choose from: a, b, nothing"),
         (COUNT, "0", "from 1 to 10, not 0"),
         (COUNT, "2.5", "a whole number, not '2.5'"),
         (Question("s", "?", default=0.0), "nan", "from 0 to 1e+09, not nan"),

@@ -143,7 +143,7 @@ def test_new_rows_tables_and_other_classes_need_no_check(engine: Engine) -> None
         session.execute(delete(Shop).where(Shop.id == 2))
         table = Base.metadata.tables["invoices"]
         session.execute(update(table).where(table.c.id > 2).values(paid=5))
-        with pytest.raises(Misuse, match=r"skip the check on purpose, use Invoice\.__table__"):
+        with pytest.raises(Misuse, match=r"unchecked write, run the statement on Invoice\.__table__"):
             session.execute(update(Invoice).values(paid=5))
     assert stored(engine)[2:] == [(5, 0)] * 4
 
@@ -305,7 +305,7 @@ def test_only_statements_that_have_a_fence_are_taken(engine: Engine) -> None:
     with Session(engine) as session:
         with pytest.raises(Misuse, match="takes an UPDATE or DELETE statement, not Select"):
             execute_fenced(session, select(Invoice), 8)  # type: ignore[call-overload]
-        with pytest.raises(Misuse, match="Refund, and the 'fence' column is in the table of its base class"):
+        with pytest.raises(Misuse, match="Refund inherits its 'fence' column from another table"):
             execute_fenced(session, update(Refund).values(reason="x"), 8)
         with pytest.raises(Misuse, match="has no column 'fence'"):
             execute_fenced(session, delete(Shop), 8)

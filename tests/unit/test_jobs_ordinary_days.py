@@ -46,8 +46,8 @@ def test_another_command_for_a_finished_job_runs_nothing_and_says_why(fleet: Fle
     assert more.done == 1
     assert fleet.said == [
         (
-            "an earlier run of this job used a different command, and 3 items are already done; "
-            "your command runs only for those that are left"
+            "3 items are already done, by an earlier run of this job with a different command; "
+            "your command runs only for the remaining items"
         )
     ]
     fleet.member(lines(3), ("true", "{}"), again=True).run()

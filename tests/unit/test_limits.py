@@ -46,7 +46,7 @@ CALLS = {
     f"placement.HashRing(['a'], points={HUGE})": "from 1 to 1048576",
     f"placement.HashRing({{'a': {HUGE}}})": "finite",
     "placement.HashRing(map(str, range(300)), points=1 << 20)": "a ring has 16,777,216 at most",
-    f"placement.HashRing(['a']).get_nodes('k', {HUGE})": "from 1 to 1, not .*: n is the number of nodes",
+    f"placement.HashRing(['a']).get_nodes('k', {HUGE})": "from 1 to 1, not .*: ask for at least one node",
     f"placement.MultiProbe(['a'], probes={HUGE})": "from 1 to 1000",
     f"placement.Maglev(['a'], table_size={HUGE})": "from 2 to 67108864",
     f"placement.BoundedLoads(placement.HashRing(['a']), {HUGE})": "a number from 0",

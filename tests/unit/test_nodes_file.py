@@ -187,7 +187,10 @@ def test_a_mistake_is_told_with_its_file_line_and_column(
         ("a,,b", "'a,,b':1:3: there is no name between two commas"),
         (",", "',':1:1: there is no name"),
         ("a,b,a", "'a,b,a':1:5: the node 'a' is given twice"),
-        ("/no/such/file", "/no/such/file: there is no such file; if you meant node names, separate them with commas"),
+        (
+            "/no/such/file",
+            "/no/such/file: there is no such file; give either a file that lists the nodes, or node names",
+        ),
         ("", "the list of nodes is empty, perhaps because a variable is not set"),
         (
             "a,weight=2",

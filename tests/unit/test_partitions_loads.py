@@ -128,7 +128,7 @@ def test_loads_that_do_not_fit_into_a_cell_are_refused(api: Api, monkeypatch: py
         small = dataclasses.replace(hf.engine.capabilities, max_value_bytes=160)
         with monkeypatch.context() as patch:
             patch.setattr(type(hf.engine), "capabilities", small)
-            with pytest.raises(Unsupported, match="at most 15 partitions, and 'p' has 30"):
+            with pytest.raises(Unsupported, match="at most 15 partitions on the memory engine, but 'p' has 30"):
                 share.owned[0].report_load(1)
 
     api.run(scenario)

@@ -512,7 +512,7 @@ def test_a_number_of_replicas_that_makes_no_sense_is_refused(n: Any) -> None:
 
 def test_excluding_too_many_is_refused() -> None:
     ring = HashRing(["a", "b", "c"])
-    with pytest.raises(Misuse, match=r"from 1 to 2, not 3: .* the number of nodes that are not excluded is 2"):
+    with pytest.raises(Misuse, match=r"from 1 to 2, not 3: .* the number of nodes that are not excluded, which is 2"):
         ring.get_nodes("key", 3, exclude=["a", "stranger"])
     with pytest.raises(Misuse, match="every node"):
         ring.get_node("key", exclude=iter("abc"))

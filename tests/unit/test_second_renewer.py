@@ -334,7 +334,7 @@ def test_a_process_that_cannot_go_on_says_why(tmp_path: Any, caplog: pytest.LogC
         with client.lock("x", ttl_s=60.0):
             eventually(lambda: helper._child.code is not None)
             helper.beat()
-    assert "leads to another in the main program, but to " in caplog.text
+    assert "points to the server another in the main program, but to " in caplog.text
 
 
 def test_the_process_loads_neither_api_nor_asyncio_of_itself() -> None:

@@ -66,7 +66,7 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
         (lambda s: s.delete_many(None), "keys must be a list of keys, not None"),
         (lambda s: s.delete_many(iter(["\udc80", "k"])), "cannot be encoded as UTF-8"),
         (lambda s: s.incr("n", 10**4000), "at most 4000 digits"),
-        (lambda s: s.get_or_fill("k", bytes, lock=True), "lock= must be a client from holdfast.connect"),
+        (lambda s: s.get_or_fill("k", bytes, lock=True), "lock= takes the client .* from holdfast.connect"),
         (lambda s: s.get_or_fill("k", bytes, wait_s="3"), "wait_s must be a number of seconds"),
         (lambda s: s.scan(0), "prefix must be str or bytes that the keys start with"),
         (lambda s: s.restore([("k", b"v", float("nan"))]), "expires_at must be a Unix time"),

@@ -57,8 +57,8 @@ class Partitions:
         ``payload`` is your own data, visible to anyone who lists the processes.
 
         ``on_assigned(partition, lease)`` is called after this process gains a partition. ``on_revoked(partition)`` is
-        called before it gives one up, or after it has lost the lease on one. Callbacks may be coroutine functions. Each
-        runs in its own thread, but never two at once for the same partition.
+        called before it gives one up, or after it has lost the lease on one. Each
+        callback runs in its own thread, but never two at once for the same partition.
 
         ``revoke_timeout_s`` limits how long the next owner waits for ``on_revoked`` to return; the default is 30
         seconds. Once the partition has moved, this process's `PartitionLease.save` calls for it are refused.

@@ -113,8 +113,8 @@ def majority_error(what: str, replies: Replies) -> HoldfastError:
     if silent := sum(reply is None for reply in replies):
         reasons.append(f"{silent} did not answer in time")
     kind = OutcomeUnknown if silent or any(isinstance(reply, OutcomeUnknown) for reply in replies) else Unavailable
-    served = f"{count_answers(replies)} of {len(replies)} nodes served {what}"
-    return kind(f"{served}, a majority must: {'; '.join(reasons)}")
+    served = f"{count_answers(replies)} of {len(replies)} nodes served the {what} request"
+    return kind(f"{served}, but a majority is needed: {'; '.join(reasons)}")
 
 
 def count_acks(replies: Replies) -> int:
