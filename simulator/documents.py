@@ -243,7 +243,7 @@ class DocumentLink:
                 self._sleeper = None
             operations = [functools.partial(client.look, turnstile) for turnstile in client.news.due()]
             if client.next_cleanup_at() <= self._clock.now():
-                operations.append(client.clear_away)
+                operations.append(functools.partial(client.clear_away))
             for operation in operations:
                 until = self._clock.now() + 1.0
                 with contextlib.suppress(HoldfastError):
