@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from waiting import hand_over
 
 import holdfast
+from holdfast.engines.document.stores.consul import ConsulStore
 from holdfast.errors import Misuse
 from holdfast.lab.servers.consul import ConsulServer
 
@@ -25,6 +27,15 @@ def test_an_agent_that_is_killed_forgets_no_lock_and_knows_its_clients_by_tokens
                 assert hf.lock("x").try_acquire() is None
                 assert lease.state == "HELD"
             assert hf.lock("x").try_acquire() is not None
+
+
+def test_a_forked_child_abandons_its_connections_and_does_not_close_them() -> None:
+    """Closing would wait for a thread of the parent that was reading a reply."""
+    with mock.patch("holdfast.engines.document.stores.consul.ApiConnection") as connect:
+        store = ConsulStore("consul://127.0.0.1:1")
+        store._pool.take(1.0)
+        store.abandon()
+    assert connect.return_value.method_calls == [mock.call.abandon()]
 
 
 @pytest.mark.parametrize(

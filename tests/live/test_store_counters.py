@@ -14,6 +14,7 @@ from holdfast.clock import wall
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
+from holdfast.store.client.operations import StoreOperations
 
 _names = count()
 
@@ -29,8 +30,8 @@ def new_store(api: str, urls: list[str]) -> Iterator[Callable[..., Any]]:
     made: list[Any] = []
     name = f"counters-{next(_names)}"
 
-    def new_store(preset: str = "") -> Any:
-        made.append(open_store(api, urls, preset=preset, name=name, within_s=60.0))
+    def new_store(preset: str = "", **options: Any) -> Any:
+        made.append(open_store(api, urls, preset=preset, name=name, within_s=60.0, **options))
         return made[-1]
 
     yield new_store
@@ -114,3 +115,41 @@ def test_a_lifetime_is_as_long_for_everyone_though_a_clock_is_wrong(
     eventually(lambda: right.get("k") is None)
     right.set("k", b"v", ttl_s=60)
     assert wrong.get("k") == b"v"
+
+
+@pytest.mark.parametrize("method", ["set", "update"])
+def test_a_lifetime_is_right_at_once_after_the_clock_has_jumped(
+    new_store: Callable[..., Any], method: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jumped, right, jump_s = new_store(keep=False), new_store(), 0  # without keep, nothing corrects it in the background
+    with monkeypatch.context() as patch:
+        patch.setattr("holdfast.store.client.state.wall", lambda: wall() + jump_s)
+        jumped.get("k")
+    began, jump_s = wall(), 3600
+    getattr(jumped, method)("k", b"v" if method == "set" else lambda old: b"v", ttl_s=600)
+    assert began + 500 < right.entry("k").expires_at < wall() + 700
+
+
+def test_one_client_runs_its_updates_of_a_key_one_at_a_time(
+    new_store: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, update, steps = new_store(), StoreOperations.update, []
+
+    def watched(*args: Any) -> Any:
+        steps.append("begin")
+        result = yield from update(*args)
+        steps.append("end")
+        return result
+
+    def append() -> None:
+        for _ in range(10):
+            store.update("k", lambda old: (old or b"") + b"x")
+
+    monkeypatch.setattr(StoreOperations, "update", watched)
+    threads = [threading.Thread(target=append) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert steps == ["begin", "end"] * 40
+    assert store.get("k") == b"x" * 40
