@@ -169,6 +169,7 @@ def test_a_certificate_that_only_new_pythons_refuse_is_explained(
     def is_explained() -> bool:
         with pytest.raises(Unavailable) as refused:
             client.lock("x").acquire()
-        return bool(re.search(r"Missing Authority Key Id.*Python 3\.13.*authorityKeyIdentifier", str(refused.value)))
+        says = r"Missing Authority Key Identifier.*Python 3\.13.*authorityKeyIdentifier"
+        return bool(re.search(says, str(refused.value)))
 
     eventually(is_explained)  # on a busy machine, a handshake may time out first
