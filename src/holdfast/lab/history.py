@@ -124,9 +124,9 @@ class CorruptHistory(HoldfastError, ValueError):
     ``path`` and ``line`` say where the error is; the first line is 1.
     """
 
-    def __init__(self, path: str | os.PathLike[str], line: int, problem: str) -> None:
-        super().__init__(f"{os.fspath(path)}, line {line}: {problem}")
-        self.path, self.line, self.trouble = Path(path), line, problem
+    def __init__(self, path: str | os.PathLike[str], line: int, trouble: str) -> None:
+        super().__init__(f"{os.fspath(path)}, line {line}: {trouble}")
+        self.path, self.line, self.trouble = Path(path), line, trouble
 
 
 class Writer:
