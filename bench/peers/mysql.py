@@ -71,7 +71,7 @@ def _last_value(url: str, statement: str) -> Any:
 
 
 def serve(*, waits_for_disk: bool) -> Callable[[], contextlib.AbstractContextManager[str]]:
-    """Return a context manager function that runs a MySQL server for the benchmark and yields its URL.
+    """Return a function that starts a MySQL server for the benchmark. Use it as ``with function() as url:``.
 
     The server has the tables that the compared lock libraries need. ``waits_for_disk`` says whether each
     commit is flushed to disk.

@@ -1,4 +1,4 @@
-"""Re-exports `FailoverChange` under its old name `Change`, so that old imports still work."""
+"""Re-exports `FailoverChange` and `ChangeStep` under their old names, so that old imports and pickles still work."""
 
 from .changes import ChangeStep as Step
 from .changes import FailoverChange as Change

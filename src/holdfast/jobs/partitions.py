@@ -146,10 +146,10 @@ class OwnedPartitions:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Wait for the next batch of input lines to process, and return it. Return None on shutdown.
+        """Wait for a worker thread's next task in a batch job, and return it. Return None on shutdown.
 
-        ``count`` limits the number of lines, and ``room`` limits their total size in bytes. Call
-        `task_done` after each batch.
+        A task either loads more input lines, or processes up to ``count`` lines of at most ``room`` bytes in total.
+        Call `task_done` after each task.
         """
         with self._changed:
             while not self.stopping:

@@ -1,4 +1,4 @@
-"""Re-exports `StoreAdmin`, so that imports written for earlier releases still work."""
+"""Re-exports `StoreAdmin` and the types that it returns, so that old imports still work."""
 
 from .client.admin import PlannedChange, StoreAdmin
 from .maintenance.status import NodeStatus, StoreStatus

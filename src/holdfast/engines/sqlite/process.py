@@ -1,4 +1,5 @@
-"""Manages one client's resources in the SQLite engine: its transactions, its lock file, and its notifications.
+"""What a client needs to keep locks in a SQLite file: transactions, notifications from other processes, and a file
+that shows those processes that this one is alive.
 
 The blocking client and the asyncio client both use this code.
 """
