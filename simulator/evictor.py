@@ -9,7 +9,7 @@ from holdfast.errors import HoldfastError
 from holdfast.lab.storm.excuses import surely_waited
 from holdfast.model import ClaimView, Snapshot, Turnstile
 
-from .backends import Backend
+from .backends.base import Backend
 from .clocks import EPOCH_S, Clock
 from .environment import Environment
 from .host import Host

@@ -13,7 +13,7 @@ from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.sticky import StickyLeases
 from holdfast.core.session import Session
 
-from .backends import Backend
+from .backends.base import Backend
 from .clocks import Clock
 from .environment import Environment
 from .plan import KEYS

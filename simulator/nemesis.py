@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from .backends import Backend, nothing
+from .backends.base import Backend, nothing
 from .environment import Environment
 from .evictor import EVICTIONS, Operator
 from .host import Host, Interrupted

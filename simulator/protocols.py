@@ -5,18 +5,18 @@ Each is listed under its protocol name, which is used to select it on the comman
 
 from __future__ import annotations
 
-from .cells import Cells, DocumentCells, QuorumCells
-from .elections import Election
 from .evictor import EVICTIONS
-from .groups import Group
-from .locks import DocumentLock, Lock, QuorumLock, ReadWrite, Semaphore
-from .partitions import Partitions
 from .plan import Plan, make
-from .sticky_locks import Sticky
-from .store_caches import StoreCache
-from .store_counters import StoreCounter, StrictCounter
-from .stores import Store, StoreList
-from .workload import Workload
+from .workloads.base import Workload
+from .workloads.cells import Cells, DocumentCells, QuorumCells
+from .workloads.elections import Election
+from .workloads.groups import Group
+from .workloads.locks import DocumentLock, Lock, QuorumLock, ReadWrite, Semaphore
+from .workloads.partitions import Partitions
+from .workloads.sticky_locks import Sticky
+from .workloads.store_caches import StoreCache
+from .workloads.store_counters import StoreCounter, StrictCounter
+from .workloads.stores import Store, StoreList
 
 KINDS: dict[str, type[Workload]] = {
     kind.protocol: kind

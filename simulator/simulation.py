@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from holdfast.lab.checkers import Verdict, orphans
 from holdfast.lab.history import VERSION, Event, by_time, to_line
 
-from . import evicted
+from .checks import evicted
 from .environment import Environment
 from .host import Host
 from .nemesis import Nemesis
 from .plan import Plan
 from .protocols import KINDS
 from .scheduler import Endless
-from .workload import Workload
+from .workloads.base import Workload
 
 
 @dataclass(frozen=True, slots=True)

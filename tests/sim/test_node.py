@@ -15,7 +15,7 @@ from holdfast.engines.quorum.nodes import NODE_KEYS, READMISSION, node_call
 from holdfast.engines.redis.protocol import ScriptCall, bulk
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Fence, Turnstile
-from simulator.node import Node, arguments
+from simulator.backends.node import Node, arguments
 
 BEGAN_S = 1_700_000_000.25
 TTL_S, SHORT_TTL_S, LASTS_S = 100.0, 50.0, 50.5

@@ -17,8 +17,8 @@ from holdfast.engines.quorum.rounds import QuorumRound, Replies
 from holdfast.engines.redis.protocol import bulk
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import CellReply, Fence
-from simulator.node import arguments
-from simulator.node_cells import CELL_SCRIPTS, Cell
+from simulator.backends.node import arguments
+from simulator.backends.node_cells import CELL_SCRIPTS, Cell
 
 KEY = "cell"
 KEYS = 4 * bulk(KEY)

@@ -15,7 +15,7 @@ from holdfast.engines.quorum import cell_reads, cells
 from holdfast.engines.quorum.rounds import Operation
 from holdfast.lab.checkers import linearizable
 from holdfast.model import CellReply, Fence
-from simulator.node_cells import CELL_SCRIPTS, Cell
+from simulator.backends.node_cells import CELL_SCRIPTS, Cell
 
 
 def violated(seeds: Sequence[int], size: int, holders: int = 3, readers: int = 2) -> int | None:

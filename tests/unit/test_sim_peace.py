@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from simulator import peace
+from simulator.checks import peace
 
 
 def judged(why: str, **told: Any) -> tuple[int, int]:

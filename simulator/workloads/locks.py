@@ -7,11 +7,11 @@ from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Strategy
 from holdfast.model import UNBOUNDED, Turnstile
 
-from .backends import Quorum
-from .documents import Documents
-from .host import Held, Host
-from .plan import Plan
-from .workload import Workload, acquire_lease, do_work, increment, open_cell, release_lease
+from ..backends.base import Quorum
+from ..backends.documents import Documents
+from ..host import Held, Host
+from ..plan import Plan
+from .base import Workload, acquire_lease, do_work, increment, open_cell, release_lease
 
 
 def strategy_of(host: Host) -> Strategy:

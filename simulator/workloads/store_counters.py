@@ -12,10 +12,10 @@ from holdfast.lab.history import Event
 from holdfast.store.data.record import Record
 from holdfast.store.protocol.register import WriteItem
 
-from .host import Host
-from .plan import Plan
+from ..backends.store_nodes import CacheNodes, StoreNodes
+from ..host import Host
+from ..plan import Plan
 from .store_caches import QUICK_S, StoreCache
-from .store_nodes import CacheNodes, StoreNodes
 from .stores import WITHIN_S, client_of, read, recorded
 
 OF_CLIENTS = {"interrupt", "wall", "pause", "kill"}

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from holdfast.engines.redis.scripts import Script
 
-from .clocks import EPOCH_S, Clock
-from .network import Route
+from ..clocks import EPOCH_S, Clock
+from ..network import Route
+from ..scheduler import Process, Scheduler
 from .node import Node
-from .scheduler import Process, Scheduler
 
 NOTICED_S = 0.2
 """The typical time until a client notices that a connection is broken."""

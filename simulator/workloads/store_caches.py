@@ -8,9 +8,9 @@ from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
 from holdfast.store.maintenance import changes as changes
 
-from .host import Host
-from .plan import Plan
-from .store_nodes import CacheNodes, StoreNodes
+from ..backends.store_nodes import CacheNodes, StoreNodes
+from ..host import Host
+from ..plan import Plan
 from .stores import Store, change_nodes, new_value, read, write
 
 

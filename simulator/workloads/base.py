@@ -18,10 +18,10 @@ from holdfast.lab.checkers import Verdict, admission, fairness, linearizable, pr
 from holdfast.lab.history import Event
 from holdfast.model import Claim, Turnstile
 
-from . import peace
-from .backends import Backend, Memory
-from .host import Exposed, Held, Host, Interrupted
-from .plan import Plan
+from ..backends.base import Backend, Memory
+from ..checks import peace
+from ..host import Exposed, Held, Host, Interrupted
+from ..plan import Plan
 
 
 class Workload:

@@ -14,9 +14,9 @@ from holdfast.core.locks.sticky import StickyBase
 from holdfast.errors import HoldfastError, LeaseLost
 from holdfast.model import Turnstile
 
-from .host import Exposed, Host, Interrupted
+from ..host import Exposed, Host, Interrupted
+from .base import Workload
 from .locks import read_modify_write
-from .workload import Workload
 
 
 class Lease(StickyBase, LeaseBase):

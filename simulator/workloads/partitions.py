@@ -20,11 +20,11 @@ from holdfast.lab.checkers import Verdict, owners
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, Turnstile
 
-from .backends import Memory
-from .host import Exposed, Held, Host, Interrupted
+from ..backends.base import Memory
+from ..host import Exposed, Held, Host, Interrupted
+from ..plan import Plan
+from .base import Workload
 from .locks import read_modify_write
-from .plan import Plan
-from .workload import Workload
 
 LEAST_STAY_S = 0.5
 """The minimum time in seconds that a simulated client stays in the group that shares the partitions.

@@ -26,12 +26,12 @@ from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import Turnstile
 
-from .backends import Backend, ClaimStatus, broken
-from .clocks import EPOCH_S, Clock
-from .environment import Environment as World
-from .network import Route
-from .plan import KEYS, Fault
-from .scheduler import Process, Scheduler, Task, Wake, suspended
+from ..clocks import EPOCH_S, Clock
+from ..environment import Environment as World
+from ..network import Route
+from ..plan import KEYS, Fault
+from ..scheduler import Process, Scheduler, Task, Wake, suspended
+from .base import Backend, ClaimStatus, broken
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event, of_keys
 from holdfast.lab.storm.excuses import excused
 
-from .locks import register
+from ..workloads.locks import register
 
 
 def forgiven(events: list[Event]) -> list[Event]:

@@ -17,11 +17,11 @@ from holdfast.store.maintenance import changes as changes
 from holdfast.store.maintenance.mover import DataMover
 from holdfast.store.protocol.register import WriteItem
 
-from .host import Host
-from .plan import KEYS, Plan
-from .store_client import StoreClient
-from .store_nodes import ListedNodes, StoreNodes
-from .workload import Workload
+from ..backends.store_client import StoreClient
+from ..backends.store_nodes import ListedNodes, StoreNodes
+from ..host import Host
+from ..plan import KEYS, Plan
+from .base import Workload
 
 WITHIN_S = 2.0
 """The timeout, in seconds, for one read or write of the simulated store."""

@@ -14,9 +14,9 @@ from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import ITSELF, RECORDS, StoreNode
 from holdfast.store.transport.round_progress import node_error
 
-from .clocks import Clock
-from .network import Route
-from .scheduler import Process, Scheduler
+from ..clocks import Clock
+from ..network import Route
+from ..scheduler import Process, Scheduler
 
 SAVED_S = 1.0
 """The time between two snapshots of a node that does not sync its writes."""

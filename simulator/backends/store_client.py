@@ -21,9 +21,9 @@ from holdfast.store.protocol.register import RegisterProtocol
 from holdfast.store.transport.node_health import NodeHealth
 from holdfast.store.transport.round_progress import RoundProgress
 
-from .clocks import Clock
-from .environment import Environment
-from .scheduler import Process, Wake, suspended
+from ..clocks import Clock
+from ..environment import Environment
+from ..scheduler import Process, Wake, suspended
 from .store_server import StoreServer
 
 T = TypeVar("T")

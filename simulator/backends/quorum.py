@@ -21,11 +21,11 @@ from holdfast.engines.redis.target import RedisTarget
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.model import ADMITTED, WANTED, Signal, Turnstile
 
-from .clocks import Clock
-from .network import Route
+from ..clocks import Clock
+from ..network import Route
+from ..scheduler import Process, Scheduler, Task, Wake, suspended
 from .node import arguments
 from .quorum_server import QuorumServer, Subscriber
-from .scheduler import Process, Scheduler, Task, Wake, suspended
 
 T = TypeVar("T")
 

@@ -14,13 +14,13 @@ from typing import Any, ClassVar, Protocol
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Turnstile
 
-from .clocks import Clock
-from .environment import Environment
-from .plan import KEYS, Fault
+from ..clocks import Clock
+from ..environment import Environment
+from ..plan import KEYS, Fault
+from ..scheduler import Process
 from .quorum import QuorumLink, SimulatedQuorumEngine
 from .quorum_server import QuorumServer
-from .scheduler import Process
-from .server import MemoryLink, MemoryServer
+from .single_server import MemoryLink, MemoryServer
 
 ClaimStatus = tuple[str, str, int]
 """A client that holds a lock or waits for it, as a tuple: the lock's address, the request's

@@ -16,12 +16,12 @@ from holdfast.store.data.map import Server, StoreMap
 from holdfast.store.data.requests import JoinStore
 from holdfast.store.maintenance.diagnosis import counts
 
-from .backends import Backend, nothing
-from .clocks import Clock
-from .environment import Environment
-from .network import Route
-from .plan import Fault
-from .scheduler import Process
+from ..clocks import Clock
+from ..environment import Environment
+from ..network import Route
+from ..plan import Fault
+from ..scheduler import Process
+from .base import Backend, nothing
 from .store_client import MapCell, StoreClient
 from .store_server import FULL, READ_ONLY, StoreServer
 

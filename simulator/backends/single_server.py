@@ -13,9 +13,9 @@ from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import Signal, Turnstile
 
-from .clocks import Clock
-from .network import Route
-from .scheduler import Process, Scheduler, Task, Wake, suspended
+from ..clocks import Clock
+from ..network import Route
+from ..scheduler import Process, Scheduler, Task, Wake, suspended
 
 T = TypeVar("T")
 

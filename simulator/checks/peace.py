@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 
-from .plan import Plan
+from ..plan import Plan
 
 TRIPS = 300
 """The shortest TTL at which a lease lost in a fault-free run counts as a bug, as a multiple of

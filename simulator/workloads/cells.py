@@ -13,11 +13,11 @@ from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.errors import HoldfastError
 from holdfast.model import Turnstile
 
-from .backends import Quorum
-from .documents import Documents
-from .host import Host
-from .plan import Plan
-from .workload import OpenedCell, Workload, acquire_lease, increment, number, open_cell, release_lease
+from ..backends.base import Quorum
+from ..backends.documents import Documents
+from ..host import Host
+from ..plan import Plan
+from .base import OpenedCell, Workload, acquire_lease, increment, number, open_cell, release_lease
 
 
 class Cells(Workload):

@@ -14,9 +14,9 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import Turnstile
 
-from .host import Host
-from .plan import Plan
-from .workload import Workload, acquire_lease, do_work, release_lease
+from ..host import Host
+from ..plan import Plan
+from .base import Workload, acquire_lease, do_work, release_lease
 
 
 def election(name: str) -> Turnstile:

@@ -14,9 +14,9 @@ from holdfast.errors import HoldfastError
 from holdfast.lab.checkers import Verdict
 from holdfast.model import NEVER_S, UNBOUNDED, Turnstile
 
-from .host import Exposed, Held, Host, Interrupted
-from .plan import Plan
-from .workload import Workload, do_work, release_lease
+from ..host import Exposed, Held, Host, Interrupted
+from ..plan import Plan
+from .base import Workload, do_work, release_lease
 
 WATCHERS = 2
 

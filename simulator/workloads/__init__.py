@@ -1,0 +1,1 @@
+"""What simulated clients do. Each recipe has a file, listed in ``protocols``."""
