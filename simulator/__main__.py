@@ -9,6 +9,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from . import reach
 from .protocols import PROTOCOLS, plan_of
 from .runner import Tally, count_all, record
 from .shrink import shrink
@@ -28,17 +29,19 @@ def main(argv: Sequence[str] | None = None) -> int:
     options = _parse(argv)
     seeds: range = options.seeds
     protocols: Sequence[str] = options.protocol or PROTOCOLS
-    if len(seeds) == 1 and len(protocols) == 1:
+    if len(seeds) == 1 and len(protocols) == 1 and not options.reach:
         return _repeat(protocols[0], seeds[0])
     began = time.monotonic()
     progress = _Progress(len(seeds) * len(protocols))
-    tallies = count_all(protocols, seeds, options.jobs, progress)
+    tallies = count_all(protocols, seeds, options.jobs, progress, options.reach)
     took_s = time.monotonic() - began
     progress.end()
     for tally in tallies.values():
         print(_summary(tally))
     cpu_s = sum(tally.cpu_s for tally in tallies.values())
     print(f"took {took_s:.1f} s, and {cpu_s:.1f} s of CPU time")
+    if options.reach:
+        print(f"\n{reach.report({mark for tally in tallies.values() for mark in tally.ran})}")
     if options.json:
         record(options.json, tallies, took_s, options.jobs)
     failed = [tally for tally in tallies.values() if tally.failed]
@@ -118,6 +121,7 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         help="a range such as 1-20000, or one seed, whose run is then described",
     )
     parser.add_argument("--protocol", action="append", choices=PROTOCOLS, help="all by default; may be repeated")
+    parser.add_argument("--reach", action="store_true", help="report the lines of the product that no seed ran")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument(
         "--json", metavar="FILE", type=_to_append_to, help="append the results to this file, a line for each protocol"

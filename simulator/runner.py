@@ -19,6 +19,7 @@ import holdfast
 
 from .plan import Plan
 from .protocols import plan_of
+from .reach import Marks, measuring
 from .simulation import quiet, run
 
 CHUNK = 100
@@ -47,6 +48,8 @@ class Tally:
     failed: int = 0
     failures: list[tuple[int, str]] = field(default_factory=list[tuple[int, str]])
     """The failed simulation runs, each as its random seed and a description of the first guarantee that it broke."""
+    ran: Marks = field(default_factory=Marks)
+    """What the runs executed, if their reach was measured."""
 
     def add(self, other: Tally) -> None:
         """Add the totals and failures of the simulation runs in ``other`` to this tally."""
@@ -59,16 +62,17 @@ class Tally:
         self.cpu_s += other.cpu_s
         self.failed += other.failed
         self.failures = sorted(self.failures + other.failures)[:KEPT]
+        self.ran |= other.ran
 
 
-def count(protocol: str, seeds: Sequence[int]) -> Tally:
+def count(protocol: str, seeds: Sequence[int], reach: bool = False) -> Tally:
     """Simulate the workload ``protocol`` once for each random seed in ``seeds``, and return the totals.
 
     All runs take place in the current process.
     """
     tally = Tally(protocol, seeds[0], seeds[-1])
     began_s = time.process_time()
-    with quiet():
+    with quiet(), measuring(tally.ran) if reach else contextlib.nullcontext():
         for seed in seeds:
             _count(tally, plan_of(protocol, seed))
     gc.collect()
@@ -92,7 +96,7 @@ def _count(tally: Tally, plan: Plan) -> None:
 
 
 def count_all(
-    protocols: Sequence[str], seeds: range, jobs: int, tell: Callable[[dict[str, Tally]], object]
+    protocols: Sequence[str], seeds: range, jobs: int, tell: Callable[[dict[str, Tally]], object], reach: bool = False
 ) -> dict[str, Tally]:
     """Simulate each workload in ``protocols`` once per random seed, using ``jobs`` processes.
     Return each workload's totals.
@@ -101,16 +105,16 @@ def count_all(
     """
     tallies = {protocol: Tally(protocol, seeds[0], seeds[-1]) for protocol in protocols}
     with contextlib.suppress(KeyboardInterrupt):
-        for tally in _counted(protocols, seeds, jobs):
+        for tally in _counted(protocols, seeds, jobs, reach):
             tallies[tally.protocol].add(tally)
             tell(tallies)
     return tallies
 
 
-def _counted(protocols: Sequence[str], seeds: range, jobs: int) -> Iterator[Tally]:
+def _counted(protocols: Sequence[str], seeds: range, jobs: int, reach: bool) -> Iterator[Tally]:
     """Run the simulations in batches, and yield the totals of each batch as soon as it finishes."""
     # Alternate between the items of `protocols`. After Ctrl-C, each has then been simulated about equally often.
-    chunks = [(protocol, seeds[at : at + CHUNK]) for at in range(0, len(seeds), CHUNK) for protocol in protocols]
+    chunks = [(protocol, seeds[at : at + CHUNK], reach) for at in range(0, len(seeds), CHUNK) for protocol in protocols]
     if jobs == 1 or len(chunks) == 1:
         yield from (count(*chunk) for chunk in chunks)
         return
@@ -123,7 +127,7 @@ def _leave_ctrl_c() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-def _count_chunk(chunk: tuple[str, Sequence[int]]) -> Tally:
+def _count_chunk(chunk: tuple[str, Sequence[int], bool]) -> Tally:
     return count(*chunk)
 
 
