@@ -17,6 +17,7 @@ import holdfast
 from holdfast.engines.postgres import turns
 from holdfast.engines.postgres.connecting import ready_sockets
 from holdfast.engines.postgres.schema import LEAVE
+from holdfast.engines.postgres.system import REAL, System
 from holdfast.errors import HoldfastError
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
@@ -144,8 +145,9 @@ def test_a_client_whose_request_was_rolled_back_is_not_told_of_an_earlier_turn(q
 
 
 def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: pytest.MonkeyPatch) -> None:
-    waits, mailbox, signal = turns.TurnWaits(Mock()), ThreadMailbox(), Signal(NUDGE, "claim")
-    turn = waits._turns[""] = turns.TurnWait()
+    system = System()
+    waits, mailbox, signal = turns.TurnWaits(Mock(), system), ThreadMailbox(), Signal(NUDGE, "claim")
+    turn = waits._turns[""] = turns.TurnWait(REAL.thread_id())
     silent, other_end = socket.socketpair()
     turn.connection = Mock(fileno=silent.fileno(), late_result=lambda: None)
     woken: list[bool] = []
@@ -156,7 +158,7 @@ def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: 
         woken.append(bool(ready))
         return ready
 
-    monkeypatch.setattr(turns, "ready_sockets", interrupted_wait)
+    monkeypatch.setattr(system, "ready_sockets", interrupted_wait)
     with silent, other_end, closing(waits):
         assert mailbox.read(waits, PATIENCE_S) == signal
     assert woken == [True]
@@ -164,8 +166,8 @@ def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: 
 
 def test_a_connection_belongs_to_its_waiting_thread_even_if_another_thread_ends_the_claim() -> None:
     pool, reader = MagicMock(closed=False), object()
-    with closing(turns.TurnWaits(pool)) as waits:
-        turn = waits._turns[""] = turns.TurnWait()
+    with closing(turns.TurnWaits(pool, REAL)) as waits:
+        turn = waits._turns[""] = turns.TurnWait(REAL.thread_id())
         turn.claim, turn.connection = b"claim", Mock()
         assert waits.begin(reader)
         waits.take_holder((LEAVE, (b"lock:x", b"claim")))

@@ -43,11 +43,21 @@ class ConnectionPool(Generic[C]):
 
     ``connect(timeout_s)`` is called to open a connection. ``server`` is the server's name, for error messages.
     ``refresh`` is called before a long-idle connection is reused, and returns the connection to use in its place.
+    The simulator passes its own clock as ``now``, and its own kind of queue as ``new_queue``.
     """
 
     def __init__(
-        self, size: int, connect: Callable[[float], C], server: str, refresh: Callable[[C, float], C] | None = None
+        self,
+        size: int,
+        connect: Callable[[float], C],
+        server: str,
+        refresh: Callable[[C, float], C] | None = None,
+        *,
+        now: Callable[[], float] = monotonic,
+        new_queue: Callable[[], ThreadQueue[C | None]] = ThreadQueue,
     ) -> None:
+        self._now = now
+        self._new_queue = new_queue
         self._size = size
         self._connect = connect
         self._server = server
@@ -81,19 +91,19 @@ class ConnectionPool(Generic[C]):
                 connection = self.idle.pop()
             except IndexError:  # another thread has taken the last idle connection
                 break
-            if monotonic() - connection.idle_since < IDLE_S:
+            if self._now() - connection.idle_since < IDLE_S:
                 return connection
             usable = self._check(connection, timeout_s)
             if usable is not None:
                 return usable
         if not waits:
             return self._new(min(timeout_s, connect_s))
-        until = monotonic() + timeout_s
+        until = self._now() + timeout_s
         returned = self._wait(timeout_s)
         if returned is not None:
             return returned
         try:
-            return self._new(min(connect_s, max(0.001, until - monotonic())))
+            return self._new(min(connect_s, max(0.001, until - self._now())))
         finally:
             with self._lock:
                 self._connecting -= 1
@@ -107,7 +117,7 @@ class ConnectionPool(Generic[C]):
                 self.discard_idle()
             self.discard(connection)
             return
-        connection.idle_since = monotonic()
+        connection.idle_since = self._now()
         self.idle.append(connection)
         if self.closed:
             self.discard_idle()
@@ -177,7 +187,7 @@ class ConnectionPool(Generic[C]):
         """
         # `ticket` will receive a free connection, or None if the pool has room for a new one. After None, the caller
         # has to open that connection.
-        ticket: ThreadQueue[C | None] = ThreadQueue()
+        ticket = self._new_queue()
         self._waiting.append(ticket)
         self._serve()
         try:

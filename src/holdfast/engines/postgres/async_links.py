@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import random
-import secrets
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from ...clock import monotonic
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
@@ -22,6 +19,7 @@ from .replies import ATTEMPTS, PostgresReplies
 from .schema import NOTIFY
 from .shared_connection import SharedPostgresConnection
 from .signals import SignalSource
+from .system import System
 from .target import Postgres
 
 T = TypeVar("T")
@@ -35,20 +33,21 @@ class AsyncPostgresLink:
 
     lifeline = None
 
-    def __init__(self, target: Postgres, channel_of: Callable[[Turnstile], str]) -> None:
+    def __init__(self, target: Postgres, system: System, channel_of: Callable[[Turnstile], str]) -> None:
         refuse_subinterpreter()
         self._target = target
+        self._system = system
         self._channel_of = channel_of
         self._start()
 
     def _start(self) -> None:
-        self.inbox = secrets.token_hex(8)
+        self.inbox = self._system.new_inbox()
         self._replies = PostgresReplies()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._connection: SharedPostgresConnection | None = None
         self._connecting: asyncio.Task[SharedPostgresConnection] | None = None
-        self._signals = SignalSource(self._target, self.inbox, self._probe)
-        self._cleanup = RowCleanup()
+        self._signals = SignalSource(self._target, self._system, self.inbox, self._probe)
+        self._cleanup = RowCleanup(self._system)
         self._cleaning: asyncio.Task[None] | None = None
         # Only one task at a time opens the connection for notifications, because each attempt occupies a thread.
         self._connecting_signals = asyncio.Lock()
@@ -65,7 +64,7 @@ class AsyncPostgresLink:
                 shared = await self._connected(until - loop.time())
             (reply,) = await shared.exchange([request.body], max(0.001, until - loop.time()), self._replies.begins)
             if attempt < ATTEMPTS - 1 and self._replies.must_resend(reply):
-                await asyncio.sleep(random.uniform(0, 0.002))
+                await asyncio.sleep(0.002 * self._system.random())
                 continue
             outcome = self._replies.parse(request, reply, shared.connection)
             self._signals.note(request, outcome)
@@ -121,13 +120,13 @@ class AsyncPostgresLink:
 
     async def _connect(self, timeout_s: float) -> SharedPostgresConnection:
         try:
-            until = monotonic() + timeout_s
+            until = self._system.monotonic() + timeout_s
             made = None
             if self._target.is_asynchronous:
                 assert self._target.make is not None
                 made = await self._target.make()
             # If this task is cancelled, the thread goes on, and ends by its own timeout.
-            connection = await asyncio.to_thread(connect_for_calls, self._target, until, made)
+            connection = await asyncio.to_thread(connect_for_calls, self._target, self._system, until, made)
             self._connection = SharedPostgresConnection(connection)
             return self._connection
         finally:
@@ -148,7 +147,7 @@ class AsyncPostgresLink:
         Only one task does so at a time.
         """
         # Raises `Unavailable` if another task is still connecting after `timeout_s` seconds.
-        until = monotonic() + timeout_s
+        until = self._system.monotonic() + timeout_s
         try:
             async with asyncio.timeout(timeout_s):
                 await self._connecting_signals.acquire()
@@ -159,7 +158,7 @@ class AsyncPostgresLink:
             )
             raise Unavailable(why) from None
         try:
-            return await asyncio.to_thread(connect, max(0.001, until - monotonic()))
+            return await asyncio.to_thread(connect, max(0.001, until - self._system.monotonic()))
         finally:
             self._connecting_signals.release()
 
@@ -189,11 +188,12 @@ class AsyncPostgresLink:
 
         assert self._loop is not None
         future = asyncio.run_coroutine_threadsafe(probe(), self._loop)
-        try:
-            return future.result(timeout_s)
-        except TimeoutError:
+        done = self._system.event()
+        future.add_done_callback(lambda _: done.set())
+        if not done.wait(timeout_s):
             future.cancel()
-            raise Unavailable(f"PostgreSQL at {self._target.where} did not answer in time") from None
+            raise Unavailable(f"PostgreSQL at {self._target.where} did not answer in time")
+        return future.result()
 
     async def close(self) -> None:
         self._closed = True

@@ -7,13 +7,12 @@ clock that is set back by more than an hour.
 
 from __future__ import annotations
 
-import random
 from typing import Any
 
-from ...clock import monotonic
 from ...messages import get_logger
 from .connection import ERROR, Call
 from .schema import INT8, Statement, rows_of
+from .system import System
 
 log = get_logger("holdfast.postgres")
 
@@ -34,6 +33,9 @@ More obsolete rows probably remain, so the delay is short.
 TIMEOUT_S = 1.0
 """The timeout, in seconds, for deleting one batch of obsolete rows from PostgreSQL."""
 
+IDLE_S = 3600.0
+"""How long a turnstile has to be unused before its row is deleted. It must be longer than a tombstone lasts."""
+
 BATCH = 100
 """How many queues one cleanup examines."""
 
@@ -44,24 +46,25 @@ A cleanup scans PostgreSQL's table of locks for obsolete rows, beginning at a gi
 """
 
 _NOW = "(date_part('epoch', now()) * 1000000)::bigint"
-_HOUR_AGO = f"{_NOW} - 3600000000"
+_LONG_AGO = f"{_NOW} - $3"
 
 # This statement deletes obsolete rows from holdfast's tables. It uses SKIP LOCKED, because waiting for a row that
-# another transaction is using could cause a deadlock.
+# another transaction is using could cause a deadlock. It examines $2 turnstiles after the id $1, and deletes those that
+# were unused for $3 microseconds.
 SWEEP = Statement(
     "sweep",
-    (INT8,),
+    (INT8, INT8, INT8),
     rows=True,
     sql=f"""
 WITH few AS MATERIALIZED (
   SELECT id, touched FROM @schema@.turnstile WHERE id > CASE WHEN $1 >= 0 THEN $1 ELSE (
     SELECT (random() * max(id))::bigint FROM @schema@.turnstile
-  ) END ORDER BY id LIMIT {BATCH}
+  ) END ORDER BY id LIMIT $2
 ), idle AS MATERIALIZED (
   SELECT t.id FROM @schema@.turnstile t
-  WHERE t.id = ANY (ARRAY(SELECT id FROM few WHERE touched < {_HOUR_AGO}))
-    AND t.touched < {_HOUR_AGO} AND t.next_end < {_HOUR_AGO}
-    AND NOT EXISTS (SELECT FROM @schema@.claim c WHERE c.turnstile = t.id AND c.ends > {_HOUR_AGO})
+  WHERE t.id = ANY (ARRAY(SELECT id FROM few WHERE touched < {_LONG_AGO}))
+    AND t.touched < {_LONG_AGO} AND t.next_end < {_LONG_AGO}
+    AND NOT EXISTS (SELECT FROM @schema@.claim c WHERE c.turnstile = t.id AND c.ends > {_LONG_AGO})
   FOR UPDATE OF t SKIP LOCKED
 ), gone AS (
   DELETE FROM @schema@.turnstile t USING idle WHERE t.id = idle.id RETURNING t.id
@@ -89,20 +92,21 @@ SELECT (SELECT count(*) FROM few), (SELECT max(id) FROM few), (SELECT count(*) F
 class RowCleanup:
     """Decides when a client deletes unused rows from the database, and which rows it examines next."""
 
-    def __init__(self) -> None:
+    def __init__(self, system: System) -> None:
+        self._system = system
         self._pause_s = EVERY_S
-        self._at = monotonic() + self._pause_s * random.random()
-        self._after = _start()
+        self._at = self._system.monotonic() + self._pause_s * self._system.random()
+        self._after = self._start()
 
     def due(self) -> Call | None:
         """Return the PostgreSQL call that deletes a batch of unused rows from holdfast's tables, or
         None if no cleanup is due yet.
         """
-        now = monotonic()
+        now = self._system.monotonic()
         if now < self._at:
             return None
-        self._at = now + self._pause_s * random.uniform(0.5, 1.5)
-        return SWEEP, (b"%d" % self._after,)
+        self._at = now + self._pause_s * (0.5 + self._system.random())
+        return SWEEP, (b"%d" % self._after, b"%d" % BATCH, b"%d" % (IDLE_S * 1e6))
 
     def note(self, reply: Any) -> None:
         """Process the ``reply`` to a query that deleted a batch of unused rows, and schedule the next such cleanup:
@@ -113,11 +117,10 @@ class RowCleanup:
             return
         (row,) = rows_of(reply)
         seen, last, gone = (row.number_at(column) for column in range(3))
-        self._after = last if seen == BATCH else _start()
+        self._after = last if seen == BATCH else self._start()
         self._pause_s = EVERY_S if gone else min(2 * self._pause_s, MAX_FACTOR * EVERY_S)
         if gone > BATCH // 2:
-            self._at = min(self._at, monotonic() + AGAIN_S)
+            self._at = min(self._at, self._system.monotonic() + AGAIN_S)
 
-
-def _start() -> int:
-    return random.choice((0, ANYWHERE))
+    def _start(self) -> int:
+        return 0 if self._system.random() < 0.5 else ANYWHERE

@@ -39,7 +39,8 @@ def connect(target: Postgres, timeout_s: float) -> Any:
                     return pg
                 if step == pq.PollingStatus.FAILED:
                     raise psycopg.OperationalError(pg.get_error_message())
-                wait_until_ready(pg.socket, until, writes=step == pq.PollingStatus.WRITING)
+                if not ready_sockets(until, pg.socket, writes=step == pq.PollingStatus.WRITING):
+                    raise TimeoutError
         except (psycopg.Error, TimeoutError) as error:
             pg.finish()
             text = "the server did not answer" if isinstance(error, TimeoutError) else str(error)
@@ -80,12 +81,3 @@ def ready_sockets(until: float, *sockets: int, writes: bool = False) -> set[int]
     for socket in sockets:
         poll.register(socket, select.POLLIN | (select.POLLOUT if writes else 0))
     return {socket for socket, _ in poll.poll(left_s * 1000)}
-
-
-def wait_until_ready(socket: int, until: float, writes: bool = False) -> None:
-    """Wait until ``socket`` is readable. If ``writes`` is true, also return when it is writable.
-
-    Raises `TimeoutError` if `time.monotonic()` reaches ``until`` first.
-    """
-    if not ready_sockets(until, socket, writes=writes):
-        raise TimeoutError

@@ -17,12 +17,12 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg import pq
 
-from ...clock import monotonic
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from . import errors
-from .connecting import connect, libpq_connection, ready_sockets, wait_until_ready
+from .connecting import libpq_connection
 from .schema import LOCK_KEY, OLDEST_SERVER, PREPARED, TURNS, Statement, extension, is_current, script
+from .system import System
 from .target import Postgres
 
 ERROR, ABORTED, SYNC = pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_ABORTED, pq.ExecStatus.PIPELINE_SYNC
@@ -59,12 +59,13 @@ class PostgresConnection:
     # `pooled` is true if the connection goes through a pooler such as PgBouncer. Such a connection must not change
     # settings or prepare statements, because other programs use the same server sessions.
 
-    def __init__(self, target: Postgres, timeout_s: float, made: Any = None) -> None:
+    def __init__(self, target: Postgres, system: System, timeout_s: float, made: Any = None) -> None:
         """Connect to the PostgreSQL server ``target``, or take over ``made``, a psycopg
         connection that is already open.
         """
         self.where = target.where
         self.target = target
+        self._system = system
         self.closed = False
         self.idle_since = 0.0
         self.pooled = False
@@ -91,10 +92,10 @@ class PostgresConnection:
         self._results: list[Any] = []
         # Keep a reference to psycopg's connection, because psycopg warns if an open connection is garbage-collected.
         self._made = made
-        until = monotonic() + timeout_s
+        until = system.monotonic() + timeout_s
         if not psycopg.capabilities.has_pipeline():
             raise Unsupported("holdfast needs libpq 14 or newer: pip install 'psycopg[binary]'")
-        self.pg: Any = libpq_connection(made) if made is not None else connect(target, timeout_s)
+        self.pg: Any = libpq_connection(made) if made is not None else system.connect(target, timeout_s)
         try:
             self.pg.nonblocking = 1
             self._role, self._database = self.pg.user.decode(), self.pg.db.decode()
@@ -197,9 +198,9 @@ class PostgresConnection:
             results: list[Any] = []
             while True:
                 while pg.flush():
-                    wait_until_ready(pg.socket, until, writes=True)
+                    self._wait_until_ready(pg.socket, until, writes=True)
                 while pg.is_busy():
-                    wait_until_ready(pg.socket, until)
+                    self._wait_until_ready(pg.socket, until)
                     pg.consume_input()
                 result = pg.get_result()
                 if result is None:
@@ -214,6 +215,10 @@ class PostgresConnection:
             raise Unavailable(f"PostgreSQL at {self.where} did not answer in time") from None
         except psycopg.Error as error:
             raise errors.not_connected(str(error), self.where, 0.0) from None
+
+    def _wait_until_ready(self, socket: int, until: float, writes: bool = False) -> None:
+        if not self._system.ready_sockets(until, socket, writes=writes):
+            raise TimeoutError
 
     # The following methods send pipelined SQL statements and receive their results.
 
@@ -323,7 +328,7 @@ class PostgresConnection:
         """
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)
-        until = monotonic() + timeout_s
+        until = self._system.monotonic() + timeout_s
         try:
             for number, call in enumerate(calls):
                 self.send(call, number, begins)
@@ -331,7 +336,7 @@ class PostgresConnection:
                 self.send(last, _LATE, begins)
             flushed = self.flush()
             while missing:
-                wait_until_ready(self.fileno, until, writes=not flushed)
+                self._wait_until_ready(self.fileno, until, writes=not flushed)
                 for waiter, result in self.receive():
                     if waiter is _LATE:
                         self._late.append(result)
@@ -360,15 +365,15 @@ class PostgresConnection:
         return self.unknown_outcome("the server closed the connection") if self.closed else None
 
     def finish(self, timeout_s: float) -> None:
-        until = monotonic() + timeout_s
+        until = self._system.monotonic() + timeout_s
         while self.late_result() is None:
-            if not ready_sockets(until, self.fileno):
+            if not self._system.ready_sockets(until, self.fileno):
                 self.close()
 
     def is_fresh(self) -> bool:
         """Return whether an idle connection can still be used."""
         # If there is data to read on an idle connection, the server has closed it.
-        return not ready_sockets(0.0, self.fileno)
+        return not self._system.ready_sockets(0.0, self.fileno)
 
     def close(self) -> None:
         self.closed = True

@@ -38,6 +38,7 @@ from . import schema as sql
 from .async_links import AsyncPostgresLink
 from .links import PostgresLink
 from .schema import BYTEA, TEXT, BinaryRow
+from .system import REAL, System
 from .target import Postgres as Postgres
 
 CAPABILITIES = Capabilities(
@@ -93,11 +94,11 @@ class PostgresEngine:
         tied = self.target.ends_with_connection
         return replace(CAPABILITIES, signals=not self.target.polls, tied=tied, renewed_by_any=not tied)
 
-    def blocking_link(self) -> BlockingLink:
-        return PostgresLink(self.target, self._channel)
+    def blocking_link(self, system: System = REAL) -> BlockingLink:
+        return PostgresLink(self.target, system, self._channel)
 
-    def async_link(self) -> AsyncLink:
-        return AsyncPostgresLink(self.target, self._channel)
+    def async_link(self, system: System = REAL) -> AsyncLink:
+        return AsyncPostgresLink(self.target, system, self._channel)
 
     def _key(self, name: str) -> bytes:
         return (self._space + name).encode()

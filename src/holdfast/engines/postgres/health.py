@@ -9,6 +9,7 @@ from ...errors import HoldfastError, Misuse
 from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, clock_offset, measure, unwrap
 from .connection import ERROR, PostgresConnection
 from .engine import PostgresEngine
+from .system import REAL
 from .target import Postgres
 
 SETTINGS = (
@@ -49,7 +50,7 @@ class _HealthQueries:
 
     def __init__(self, target: Postgres, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        self.connection = _UncheckedConnection(target, timeout_s, None if target.make is None else target.make())
+        self.connection = _UncheckedConnection(target, REAL, timeout_s, None if target.make is None else target.make())
 
     def rows(self, text: str) -> list[list[str]]:
         """Run a query and return its rows. All values are text."""

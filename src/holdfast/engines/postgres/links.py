@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from ...clock import monotonic
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...model import Turnstile
@@ -16,6 +14,7 @@ from .connection import Call, PostgresConnection, abandon
 from .replies import ATTEMPTS, PostgresReplies
 from .schema import NOTIFY
 from .signals import SignalSource
+from .system import System
 from .target import Postgres
 from .turns import PostgresPool, TurnWait, TurnWaits
 
@@ -36,24 +35,26 @@ class PostgresLink:
 
     lifeline = None
 
-    def __init__(self, target: Postgres, channel_of: Callable[[Turnstile], str]) -> None:
+    def __init__(self, target: Postgres, system: System, channel_of: Callable[[Turnstile], str]) -> None:
+        self._system = system
         self._target = target
         self._channel_of = channel_of
         self._start()
 
     def _start(self) -> None:
-        self.inbox = secrets.token_hex(8)
+        system, server = self._system, f"PostgreSQL at {self._target.where}"
+        self.inbox = system.new_inbox()
         self._replies = PostgresReplies()
-        self._pool = PostgresPool(MAX_CONNECTIONS, self._connect, f"PostgreSQL at {self._target.where}")
-        self._turns = self.reading = TurnWaits(self._pool)
-        self._signals = SignalSource(self._target, self.inbox, self._probe)
-        self._cleanup = RowCleanup()
+        self._pool = PostgresPool(MAX_CONNECTIONS, self._connect, server, now=system.monotonic, new_queue=system.queue)
+        self._turns = self.reading = TurnWaits(self._pool, system)
+        self._signals = SignalSource(self._target, system, self.inbox, self._probe)
+        self._cleanup = RowCleanup(system)
 
     def _connect(self, timeout_s: float) -> PostgresConnection:
-        return connect_for_calls(self._target, monotonic() + timeout_s)
+        return connect_for_calls(self._target, self._system, self._system.monotonic() + timeout_s)
 
     def call(self, request: Request[T], timeout_s: float) -> T:
-        until = monotonic() + timeout_s
+        until = self._system.monotonic() + timeout_s
         if self._target.ends_with_connection and request.op == "enter" and not self._signals.is_connected:
             self._signals.tie(timeout_s)
         if self._turns.is_busy:
@@ -66,8 +67,8 @@ class PostgresLink:
 
     def _call(self, request: Request[T], until: float) -> T:
         for attempt in range(ATTEMPTS):
-            with _BorrowedConnection(self._pool, until) as connection:
-                (reply,) = connection.exchange([request.body], _left_s(until), self._replies.begins)
+            with _BorrowedConnection(self._pool, self._left_s(until)) as connection:
+                (reply,) = connection.exchange([request.body], self._left_s(until), self._replies.begins)
                 if attempt < ATTEMPTS - 1 and self._replies.must_resend(reply):
                     continue
                 outcome = self._replies.parse(request, reply, connection)
@@ -83,9 +84,9 @@ class PostgresLink:
         stored in ``turn.connection``.
         """
         try:
-            with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
+            with (borrowed := _BorrowedConnection(self._pool, self._left_s(until))) as connection:
                 if connection.has_turns and not self._replies.begins:
-                    reply = self._turns.enter(request.body, connection, _left_s(until))
+                    reply = self._turns.enter(request.body, connection, self._left_s(until))
                     if not self._replies.must_resend(reply):
                         outcome = self._replies.parse(request, reply, connection)
                         borrowed.is_kept = self._turns.entered(turn, request.body, connection, reply.get_value(0, 0))
@@ -101,8 +102,8 @@ class PostgresLink:
         ``own`` must be the connection that acquired the lock. The next client is blocked on a PostgreSQL advisory lock
         that only this connection can release.
         """
-        with _BorrowedConnection(self._pool, until, own) as connection:
-            (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))
+        with _BorrowedConnection(self._pool, self._left_s(until), own) as connection:
+            (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], self._left_s(until))
             if not self._replies.must_resend(reply):
                 outcome = self._replies.parse(request, reply, connection)
                 self._clean_up(connection)
@@ -112,17 +113,20 @@ class PostgresLink:
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not requests:
             return []
-        until = monotonic() + timeout_s
+        until = self._system.monotonic() + timeout_s
         try:
-            with _BorrowedConnection(self._pool, until, waits=False) as connection:
+            with _BorrowedConnection(self._pool, self._left_s(until), waits=False) as connection:
                 outcomes = run(
                     self._replies.call_many(requests, connection),
-                    lambda calls: connection.exchange(calls, _left_s(until), self._replies.begins),
+                    lambda calls: connection.exchange(calls, self._left_s(until), self._replies.begins),
                 )
                 self._clean_up(connection)
                 return outcomes
         except HoldfastError as error:
             return [error] * len(requests)
+
+    def _left_s(self, until: float) -> float:
+        return max(0.001, until - self._system.monotonic())
 
     def _clean_up(self, connection: PostgresConnection) -> None:
         """Delete unused database rows, if the last cleanup was some time ago."""
@@ -149,11 +153,11 @@ class PostgresLink:
 
         A pooler can break LISTEN. To let the caller test that, send a NOTIFY on ``channel`` if one is given.
         """
-        until = monotonic() + timeout_s
-        with _BorrowedConnection(self._pool, until) as connection:
+        until = self._system.monotonic() + timeout_s
+        with _BorrowedConnection(self._pool, self._left_s(until)) as connection:
             if channel is not None:
                 call: Call = (NOTIFY, (channel.encode(), b""))
-                (reply,) = connection.exchange([call], _left_s(until), self._replies.begins)
+                (reply,) = connection.exchange([call], self._left_s(until), self._replies.begins)
                 if isinstance(reply, Exception):
                     raise reply
             return connection.pooled
@@ -178,12 +182,12 @@ class _BorrowedConnection:
 
     # After an exception such as KeyboardInterrupt, the connection is closed, since a result may still arrive on it.
 
-    __slots__ = ("_connection", "_pool", "_taken", "_until", "_waits", "is_kept")
+    __slots__ = ("_connection", "_pool", "_taken", "_timeout_s", "_waits", "is_kept")
 
     def __init__(
-        self, pool: PostgresPool, until: float, taken: PostgresConnection | None = None, *, waits: bool = True
+        self, pool: PostgresPool, timeout_s: float, taken: PostgresConnection | None = None, *, waits: bool = True
     ) -> None:
-        self._pool, self._until, self._taken, self._waits = pool, until, taken, waits
+        self._pool, self._timeout_s, self._taken, self._waits = pool, timeout_s, taken, waits
         self.is_kept = False
         """Whether the borrower keeps the connection when this context manager exits.
 
@@ -192,7 +196,7 @@ class _BorrowedConnection:
         """
 
     def __enter__(self) -> PostgresConnection:
-        self._connection = self._taken or self._pool.take(_left_s(self._until), waits=self._waits)
+        self._connection = self._taken or self._pool.take(self._timeout_s, waits=self._waits)
         return self._connection
 
     def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
@@ -202,11 +206,7 @@ class _BorrowedConnection:
             self._pool.give_back(self._connection)
 
 
-def _left_s(until: float) -> float:
-    return max(0.001, until - monotonic())
-
-
-def connect_for_calls(target: Postgres, until: float, made: Any = None) -> PostgresConnection:
+def connect_for_calls(target: Postgres, system: System, until: float, made: Any = None) -> PostgresConnection:
     """Return a PostgreSQL connection that is ready for lock requests. ``until`` is the deadline for connecting.
 
     ``made`` is an existing psycopg connection to use. If it is None, open a new one.
@@ -218,7 +218,7 @@ def connect_for_calls(target: Postgres, until: float, made: Any = None) -> Postg
                 "pass the function to holdfast.aio.connect() instead"
             )
         made = target.make()
-    connection = PostgresConnection(target, max(0.05, until - monotonic()), made)
+    connection = PostgresConnection(target, system, max(0.05, until - system.monotonic()), made)
     try:
         connection.prepare(until)
     except BaseException:

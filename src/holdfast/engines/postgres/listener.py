@@ -6,23 +6,18 @@ reconnects after a failure.
 
 from __future__ import annotations
 
-import contextlib
-import random
-import socket
-import threading
 from collections.abc import Callable
 from typing import Any
 
 import psycopg
 
 from ... import model
-from ...clock import monotonic
 from ...contract import Deliver
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
 from ...messages import get_logger
 from ...model import Signal
-from .connecting import ready_sockets
 from .connection import PostgresConnection, abandon
+from .system import System
 from .target import Postgres
 
 log = get_logger("holdfast.postgres")
@@ -62,24 +57,24 @@ def signals_of(payload: str, address: str | None) -> list[Signal]:
 class PostgresListener:
     """Receives a client's notifications from PostgreSQL, in a thread with a connection of its own."""
 
-    def __init__(self, target: Postgres, inbox: str) -> None:
+    def __init__(self, target: Postgres, system: System, inbox: str) -> None:
+        self._system = system
         self.target = target
         self.deliver: Deliver | None = None
         self.resync: Callable[[], None] = lambda: None
         self.on_disconnect: Callable[[], None] = lambda: None
-        self.connected = threading.Event()
+        self.connected = system.event()
         self._connection: PostgresConnection | None = None
         self._inbox = inbox
         # Maps each LISTEN channel to the name of the lock that it reports on. The client's private channel is not about
         # one particular lock, so it maps to "".
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
-        self._changed = threading.Condition()
-        self._notified = threading.Event()
-        self._closing = threading.Event()
-        self._wake_receiver, self._wake_sender = socket.socketpair()
-        self._wake_sender.setblocking(False)
-        self._thread = threading.Thread(target=self._run, name="holdfast-postgres-signals", daemon=True)
+        self._changed = system.condition()
+        self._notified = system.event()
+        self._closing = system.event()
+        self._wake = system.wake_socket()
+        self._thread = system.thread(self._run, "holdfast-postgres-signals")
 
     @property
     def channel(self) -> str:
@@ -93,12 +88,12 @@ class PostgresListener:
         The user may have set ``listen_url=``, so that notifications use a different URL than queries. In that case,
         call ``probe`` to send a test notification. Raise `Misuse` if it does not arrive within ``timeout_s`` seconds.
         """
-        until = monotonic() + timeout_s
+        until = self._system.monotonic() + timeout_s
         self._connect(until)
         self._thread.start()
         if self.target.listens_elsewhere:
-            probe(self.channel, max(0.001, until - monotonic()))
-            if not self._notified.wait(max(0.0, until - monotonic())):
+            probe(self.channel, max(0.001, until - self._system.monotonic()))
+            if not self._notified.wait(max(0.0, until - self._system.monotonic())):
                 raise Misuse(
                     f"a test notification sent to PostgreSQL at {self.target.where} did not arrive on the "
                     f"listening connection to {self.target.listener.where}: listen_url= must point to the "
@@ -113,7 +108,7 @@ class PostgresListener:
         """
         with self._changed:
             self._channels[channel] = address
-        self.wake()
+        self._wake.wake()
         with self._changed:
             if not self._changed.wait_for(lambda: channel in self._confirmed, timeout_s):
                 raise Unavailable(
@@ -124,17 +119,12 @@ class PostgresListener:
         """Stop receiving notifications on a PostgreSQL channel."""
         with self._changed:
             self._channels.pop(channel, None)
-        self.wake()
-
-    def wake(self) -> None:
-        """Wake the thread that receives notifications."""
-        with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
-            self._wake_sender.send(b"\0")
+        self._wake.wake()
 
     def close(self) -> None:
         self._closing.set()
-        self.wake()
-        if self._thread.is_alive() and self._thread is not threading.current_thread():
+        self._wake.wake()
+        if self._thread.is_alive() and self._thread.ident != self._system.thread_id():
             self._thread.join(PING_S)
         elif not self._thread.ident:
             self._close_sockets()
@@ -143,8 +133,7 @@ class PostgresListener:
         """Drop the connections that a forked child process inherited. The parent process can still use them."""
         if self._connection is not None and not self._connection.closed:
             abandon(self._connection)
-        self._wake_receiver.close()
-        self._wake_sender.close()
+        self._wake.close()
 
     # The following methods run in the listener's background thread. `_connect` is also called from `start`.
 
@@ -156,7 +145,7 @@ class PostgresListener:
                 "holdfast cannot receive PostgreSQL notifications through an async connection function: also "
                 "pass the server's URL as listen_url=, or connect with a URL, a pool or a non-async function"
             )
-        connection = PostgresConnection(target, max(0.05, until - monotonic()), made)
+        connection = PostgresConnection(target, self._system, max(0.05, until - self._system.monotonic()), made)
         try:
             if self.target.ends_with_connection:
                 if connection.pooled:
@@ -199,13 +188,13 @@ class PostgresListener:
             self.on_disconnect()
             while not self._closing.is_set():
                 try:
-                    self._connect(monotonic() + CONNECT_S)
+                    self._connect(self._system.monotonic() + CONNECT_S)
                     pause_s = 0.02
                     self.resync()
                     break
                 except Exception as error:
                     log.debug("the connection for PostgreSQL notifications cannot be opened yet, retrying: %s", error)
-                    self._closing.wait(pause_s * random.uniform(0.5, 1))
+                    self._closing.wait(pause_s * (1 + self._system.random()) / 2)
                     pause_s = min(2.0, pause_s * 2)
         self._close_sockets()
 
@@ -217,14 +206,16 @@ class PostgresListener:
         while not self._closing.is_set():
             for notification in iter(pg.notifies, None):
                 self._deliver(notification)
-            readable = ready_sockets(monotonic() + PING_S, connection.fileno, self._wake_receiver.fileno())
-            if self._wake_receiver.fileno() in readable:
-                self._wake_receiver.recv(4096)
-                self._update_channels(connection, monotonic() + CONNECT_S)
+            readable = self._system.ready_sockets(
+                self._system.monotonic() + PING_S, connection.fileno, self._wake.fileno
+            )
+            if self._wake.fileno in readable:
+                self._wake.clear()
+                self._update_channels(connection, self._system.monotonic() + CONNECT_S)
             if connection.fileno in readable:
                 pg.consume_input()
             elif not readable:
-                connection.query("SELECT 1", monotonic() + PING_S)
+                connection.query("SELECT 1", self._system.monotonic() + PING_S)
 
     def _deliver(self, notification: Any) -> None:
         self._notified.set()
@@ -236,5 +227,4 @@ class PostgresListener:
     def _close_sockets(self) -> None:
         if self._connection is not None:
             self._connection.close()
-        self._wake_receiver.close()
-        self._wake_sender.close()
+        self._wake.close()

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import threading
 from collections.abc import Callable, Generator
 from typing import Any
 
 from ... import model
-from ...clock import monotonic
 from ...contract import Deliver, Request
 from ...errors import Misuse, Unavailable
 from ...model import Signal, State
-from ..common.own_thread import in_own_thread
 from .listener import PostgresListener, Probe
+from .system import System
 from .target import Postgres
 
 POLL_S = 0.2
@@ -27,10 +25,10 @@ class SignalPoller:
     Several times a second, it makes the client ask the server whether its locks have been granted or lost.
     """
 
-    def __init__(self, resync: Callable[[], None]) -> None:
+    def __init__(self, system: System, resync: Callable[[], None]) -> None:
         self.resync = resync
-        self._closing = threading.Event()
-        threading.Thread(target=self._run, name="holdfast-postgres-polling", daemon=True).start()
+        self._closing = system.event()
+        system.thread(self._run, "holdfast-postgres-polling").start()
 
     def _run(self) -> None:
         while not self._closing.wait(POLL_S):
@@ -48,13 +46,14 @@ class SignalSource:
     # Polling is needed if the client can reach PostgreSQL only through a connection pooler that does
     # not forward NOTIFY messages.
 
-    def __init__(self, target: Postgres, inbox: str, probe: Probe) -> None:
+    def __init__(self, target: Postgres, system: System, inbox: str, probe: Probe) -> None:
+        self._system = system
         self._target = target
         self._inbox = inbox
         self._probe = probe
         # Never take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
         # takes the mutex to `in_own_thread`, which runs it in a helper thread.
-        self._lock = threading.Lock()
+        self._lock = system.lock()
         self._listener: PostgresListener | None = None
         self._poller: SignalPoller | None = None
         # With the option `ends_with_connection`, a client loses its locks when its LISTEN connection breaks. This set
@@ -68,14 +67,14 @@ class SignalSource:
         """
         if self.replace_callbacks(deliver, resync):
             return False
-        return in_own_thread(functools.partial(self._listen, deliver, resync, timeout_s))
+        return self._system.in_own_thread(functools.partial(self._listen, deliver, resync, timeout_s))
 
     def _listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         with self._connecting(timeout_s) as left_s:
             if self.replace_callbacks(deliver, resync):
                 return False
             if self._listener is None and self._has_to_poll(left_s):
-                self._poller = SignalPoller(resync)
+                self._poller = SignalPoller(self._system, resync)
                 return True
             listener = self._connected(left_s)
             listener.deliver, listener.resync = deliver, resync
@@ -105,7 +104,7 @@ class SignalSource:
     def _connected(self, timeout_s: float) -> PostgresListener:
         """Return the connection that receives notifications. Open it if necessary."""
         if self._listener is None:
-            listener = PostgresListener(self._target, self._inbox)
+            listener = PostgresListener(self._target, self._system, self._inbox)
             try:
                 listener.on_disconnect = self._report_unsure_claims
                 listener.start(self._probe, timeout_s)
@@ -119,14 +118,14 @@ class SignalSource:
     def _connecting(self, timeout_s: float) -> Generator[float]:
         """A context manager that lets one thread at a time connect to the server."""
         # The `with` block receives the number of seconds that are left of `timeout_s`.
-        until = monotonic() + timeout_s
+        until = self._system.monotonic() + timeout_s
         if not self._lock.acquire(timeout=timeout_s):
             raise Unavailable(
                 f"could not open the connection for notifications to PostgreSQL at {self._target.where} within "
                 f"{timeout_s:.1f} s"
             )
         try:
-            yield max(0.001, until - monotonic())
+            yield max(0.001, until - self._system.monotonic())
         finally:
             self._lock.release()
 
@@ -157,7 +156,7 @@ class SignalSource:
         With the option ``ends_with_connection``, the client's leases are tied to this
         connection: they end when it does.
         """
-        in_own_thread(functools.partial(self._tie, timeout_s))
+        self._system.in_own_thread(functools.partial(self._tie, timeout_s))
 
     def _tie(self, timeout_s: float) -> None:
         with self._connecting(timeout_s) as left_s:

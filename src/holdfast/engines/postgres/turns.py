@@ -10,18 +10,15 @@ client can wait this way at a time. Its other threads are woken through LISTEN/N
 from __future__ import annotations
 
 import contextlib
-import socket
-import threading
 from typing import Any
 
 from ... import model
-from ...clock import monotonic
 from ...contract import Deliver
 from ...model import Signal
 from ..common.connection_pool import IDLE_S, ConnectionPool
-from .connecting import ready_sockets
 from .connection import ERROR, Call, PostgresConnection, TurnLock
 from .schema import AWAIT_TURN, ENTER_IN_TURN, PASS_ON, UNLOCK
+from .system import System
 
 WAIT_S = 0.9
 """The longest time, in seconds, that a waiting client blocks on a PostgreSQL advisory lock. It then goes on
@@ -50,7 +47,7 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
             self.idle.remove(connection)
         except (ValueError, IndexError):
             return False
-        return monotonic() - connection.idle_since < IDLE_S or self._check(connection, 0.0) is connection
+        return self._now() - connection.idle_since < IDLE_S or self._check(connection, 0.0) is connection
 
     def give_back(self, connection: PostgresConnection) -> None:
         if connection.must_release_turn and not connection.closed:
@@ -78,8 +75,8 @@ class TurnWait:
 
     __slots__ = ("claim", "connection", "reader", "thread")
 
-    def __init__(self) -> None:
-        self.thread = threading.get_ident()
+    def __init__(self, thread: int) -> None:
+        self.thread = thread
         self.claim = b""
         self.connection: PostgresConnection | None = None
         """The connection whose query blocks until this thread's turn comes. It is kept out of the pool meanwhile."""
@@ -95,21 +92,20 @@ class TurnWaits:
     A release thus wakes only the next client in line.
     """
 
-    def __init__(self, pool: PostgresPool) -> None:
+    def __init__(self, pool: PostgresPool, system: System) -> None:
+        self._system = system
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
         # The state of the one thread that is currently blocked in PostgreSQL waiting for a lock, if any. This is a dict
         # with the single key "", so that a thread can claim the spot atomically with `setdefault`.
         self._turns: dict[str, TurnWait] = {}
-        self._threads = threading.local()
+        self._threads = system.thread_local()
         # The id of the thread that is currently running the callback `self.deliver`, or 0 if none is.
         self._delivering = 0
         # These connections are busy with an abandoned query: it is still waiting for an advisory lock on the server,
         # although the client has given up.
         self._busy: list[PostgresConnection] = []
-        self._wake_receiver, self._wake_sender = socket.socketpair()
-        self._wake_receiver.setblocking(False)
-        self._wake_sender.setblocking(False)
+        self._wake = system.wake_socket()
 
     # The following methods are used when a thread joins the queue of a lock.
 
@@ -123,7 +119,7 @@ class TurnWaits:
             # Do not use a blocking query to wait for a semaphore. The query watches only one other client, but any
             # holder may free a permit. Even a one-permit semaphore may grow later.
             return None
-        turn = TurnWait()
+        turn = TurnWait(self._system.thread_id())
         return turn if self._turns.setdefault("", turn) is turn else None
 
     def enter(self, call: Call, connection: PostgresConnection, timeout_s: float) -> Any:
@@ -187,7 +183,12 @@ class TurnWaits:
     def begin(self, reader: object) -> bool:
         self._threads.waits = True
         turn = self._turns.get("")
-        if turn is None or turn.thread != threading.get_ident() or turn.reader is not None or turn.connection is None:
+        if (
+            turn is None
+            or turn.thread != self._system.thread_id()
+            or turn.reader is not None
+            or turn.connection is None
+        ):
             return False
         turn.reader = reader
         return True
@@ -200,14 +201,13 @@ class TurnWaits:
     def wait(self, timeout_s: float) -> None:
         turn = self._turns.get("")
         connection = None if turn is None else turn.connection
-        wake = self._wake_receiver.fileno()
+        wake = self._wake.fileno
         sockets = [wake] if connection is None else [wake, connection.fileno]
         result = None if connection is None else connection.late_result()
         if result is None:
-            ready = ready_sockets(monotonic() + min(timeout_s, WAIT_S), *sockets)
+            ready = self._system.ready_sockets(self._system.monotonic() + min(timeout_s, WAIT_S), *sockets)
             if wake in ready:
-                with contextlib.suppress(BlockingIOError):
-                    self._wake_receiver.recv(4096)
+                self._wake.clear()
             elif ready and connection is not None:
                 result = connection.late_result()
         if result is not None and turn is not None and connection is not None:
@@ -215,7 +215,7 @@ class TurnWaits:
             self._pool.give_back(connection)
             # Our blocking query for the lock has returned. If the lock was granted, tell the waiting thread so.
             # Otherwise send it `NUDGE`, which makes it ask the server again.
-            self._delivering = threading.get_ident()
+            self._delivering = self._system.thread_id()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
                     self.deliver(Signal(kind, turn.claim.decode()))
@@ -225,11 +225,10 @@ class TurnWaits:
     def interrupt(self) -> None:
         # The thread that waits for a lock may itself call this method, from a callback. It is awake
         # then, so it needs no wake-up.
-        if threading.get_ident() != self._delivering:
+        if self._system.thread_id() != self._delivering:
             # Wake the thread that waits for a lock, by writing to a socket that it watches. Do so even from a signal
             # handler in that thread, because Python resumes the wait when the handler returns.
-            with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
-                self._wake_sender.send(b"\0")
+            self._wake.wake()
 
     # When a client gives up waiting for a lock, its query may still be blocked on the server. The connection counts as
     # "busy" until that query returns, and cannot be reused.
@@ -256,8 +255,7 @@ class TurnWaits:
         self.close_sockets()
 
     def close_sockets(self) -> None:
-        self._wake_receiver.close()
-        self._wake_sender.close()
+        self._wake.close()
 
 
 def _waits_for_turn(reply: bytes) -> bool:
