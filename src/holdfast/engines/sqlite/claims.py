@@ -84,7 +84,7 @@ class ClaimsTransaction:
         self.outbox: dict[str, list[Signal]] = {}
         # Waiting clients watch the processes ahead of them in a lock's queue, to notice crashes. This list says which
         # watches to start or stop once the transaction has committed.
-        self.watches: list[tuple[str, Signal, set[str] | None]] = []
+        self.watches: list[tuple[str, Signal, list[str] | None]] = []
 
     # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
 
@@ -217,7 +217,7 @@ class ClaimsTransaction:
             known = self.alive[inbox] = self.check_alive(inbox)
         return known
 
-    def _other_processes(self, address: str, before: int | None) -> set[str]:
+    def _other_processes(self, address: str, before: int | None) -> list[str]:
         """Return the ids of other processes that hold or wait for the lock named ``address``.
 
         If ``before`` is a client's fencing token, include only those queued ahead of that client. In a long queue, only
@@ -227,7 +227,7 @@ class ClaimsTransaction:
             "SELECT inbox FROM claim WHERE turnstile = ? AND token < ? ORDER BY token LIMIT ?",
             (address, 1 << 62 if before is None else before, CHECKED_AHEAD if before is not None else MAX_EXPIRED),
         )
-        return {row[0] for row in rows} - {"", self.inbox}
+        return [inbox for (inbox,) in dict.fromkeys(rows) if inbox and inbox != self.inbox]
 
     def _remove_dead(self, address: str, stored: StoredTurnstile, inboxes: Iterable[str]) -> StoredTurnstile | None:
         dead = [inbox for inbox in inboxes if not self._is_alive(inbox)]

@@ -26,12 +26,17 @@ def compact(path: Path) -> None:
     """Shrink a SQLite file with VACUUM, if it has a lot of free space and little data."""
     # If the file is busy, or much of it is in use, it keeps its size, and the unused part is filled again later.
     with contextlib.closing(sqlite3.connect(path, timeout=BUSY_S, isolation_level=None)) as connection:
-        numbers = [connection.execute(f"PRAGMA {name}").fetchone()[0] for name in ("freelist_count", "page_count")]
-        page_bytes = connection.execute("PRAGMA page_size").fetchone()[0]
-        free, total = (number * page_bytes for number in numbers)
-        if free >= FREE_BYTES and total - free <= USED_BYTES:
-            with contextlib.suppress(sqlite3.OperationalError):  # VACUUM fails while other connections use the file.
-                connection.execute("VACUUM")
-                until = monotonic() + BUSY_S
-                while connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0] and monotonic() < until:
-                    time.sleep(0.02)  # Another thread or process is running a checkpoint, so try again shortly.
+        shrink(connection)
+
+
+def shrink(connection: sqlite3.Connection) -> None:
+    """Do the work of `compact` on an open connection."""
+    numbers = [connection.execute(f"PRAGMA {name}").fetchone()[0] for name in ("freelist_count", "page_count")]
+    page_bytes = connection.execute("PRAGMA page_size").fetchone()[0]
+    free, total = (number * page_bytes for number in numbers)
+    if free >= FREE_BYTES and total - free <= USED_BYTES:
+        with contextlib.suppress(sqlite3.OperationalError):  # VACUUM fails while other connections use the file.
+            connection.execute("VACUUM")
+            until = monotonic() + BUSY_S
+            while connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0] and monotonic() < until:
+                time.sleep(0.02)  # Another thread or process is running a checkpoint, so try again shortly.

@@ -22,6 +22,7 @@ from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence,
 from . import cells, clock
 from .links import AsyncSqliteLink, LongOperation, SqliteLink
 from .process import SqliteProcess, in_transaction
+from .system import OperatingSystem
 from .turnstile import TurnstileTransaction
 
 T = TypeVar("T")
@@ -113,6 +114,7 @@ class SqliteEngine:
         """Whether to create the SQLite file if it does not exist. If False, a missing file is
         treated as an empty database.
         """
+        self.system = OperatingSystem(self.path)
         self.clock: Callable[[], float] = clock.now
         self.tokens_us: Callable[[], float] = _wall_us
 
@@ -150,16 +152,17 @@ class SqliteEngine:
 
     @property
     def identity(self) -> str:
-        return f"sqlite:{clock.boot_id()}:{os.path.realpath(self.path)}:{self.prefix}"
+        return f"sqlite:{self.system.boot_id()}:{os.path.realpath(self.path)}:{self.prefix}"
 
     def blocking_link(self) -> SqliteLink:
-        return SqliteLink(self._process())
+        return SqliteLink(self.process())
 
     def async_link(self) -> AsyncSqliteLink:
-        return AsyncSqliteLink(self._process())
+        return AsyncSqliteLink(self.process())
 
-    def _process(self) -> SqliteProcess:
-        return SqliteProcess(self.path, self.prefix, self.clock, self.tokens_us, self.creates)
+    def process(self) -> SqliteProcess:
+        """Return a new client of the file, for one link."""
+        return SqliteProcess(self.system, self.prefix, self.clock, self.tokens_us, self.creates)
 
     def ping(self) -> Request[None]:
         return in_transaction("ping", lambda tx: None)

@@ -132,23 +132,31 @@ def open_file(path: Path) -> sqlite3.Connection:
             connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
         if connection.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
             raise Unsupported(f"SQLite cannot keep a write-ahead log beside {path}: use a file on a local disk")
-        if _pragma(connection, "application_id") != APPLICATION_ID:
-            _create(connection)
-        layout = _pragma(connection, "user_version")
-        if layout != LAYOUT:
-            raise other_layout(str(path), layout, LAYOUT)
-        connection.execute(SIZES)
+        prepare_tables(connection, path, clock.boot_id())
         connection.execute("PRAGMA synchronous = NORMAL")
         # `SqliteFile` checkpoints the write-ahead log itself, so let SQLite do so automatically
         # only if the log grows large.
         connection.execute("PRAGMA wal_autocheckpoint = 4000")
         connection.execute("PRAGMA journal_size_limit = 8388608")
         _make_live_folder(path)
-        _clear_after_reboot(connection)
     except BaseException:
         connection.close()
         raise
     return connection
+
+
+def prepare_tables(connection: sqlite3.Connection, path: Path, boot: str) -> None:
+    """Create the tables if they are missing, and delete the claims that are older than the boot with the id ``boot``.
+
+    Raises `Misuse` if the file has another layout.
+    """
+    if _pragma(connection, "application_id") != APPLICATION_ID:
+        _create(connection, boot)
+    layout = _pragma(connection, "user_version")
+    if layout != LAYOUT:
+        raise other_layout(str(path), layout, LAYOUT)
+    connection.execute(SIZES)
+    _clear_after_reboot(connection, boot)
 
 
 def is_missing(path: Path) -> bool:
@@ -167,7 +175,7 @@ def is_missing(path: Path) -> bool:
 def open_empty() -> sqlite3.Connection:
     """Return a connection to an empty database in memory, which stands in for a file that is missing."""
     connection = sqlite3.connect(":memory:", timeout=0, isolation_level=None, check_same_thread=False)
-    _create(connection)
+    _create(connection, clock.boot_id())
     connection.execute(SIZES)
     return connection
 
@@ -184,14 +192,14 @@ def _refuse_foreign(connection: sqlite3.Connection, path: Path) -> None:
         raise Misuse(f"{path} is a SQLite file of another program: give holdfast a separate file")
 
 
-def _create(connection: sqlite3.Connection) -> None:
+def _create(connection: sqlite3.Connection, boot: str) -> None:
     """Create the tables in a new SQLite file, unless another process has just done so."""
     connection.execute("BEGIN IMMEDIATE")
     try:
         if _pragma(connection, "application_id") != APPLICATION_ID:
             for statement in SCHEMA.split(";\n"):
                 connection.execute(statement)
-            connection.execute("INSERT INTO meta VALUES (?, 0)", (clock.boot_id(),))
+            connection.execute("INSERT INTO meta VALUES (?, 0)", (boot,))
             connection.execute(f"PRAGMA user_version = {LAYOUT}")
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
         connection.execute("COMMIT")
@@ -200,9 +208,8 @@ def _create(connection: sqlite3.Connection) -> None:
             connection.execute("ROLLBACK")
 
 
-def _clear_after_reboot(connection: sqlite3.Connection) -> None:
+def _clear_after_reboot(connection: sqlite3.Connection, boot: str) -> None:
     """Delete all locks if this machine has restarted, because their holders have ended."""
-    boot = clock.boot_id()
     if connection.execute("SELECT boot FROM meta").fetchone()[0] == boot:
         return
     connection.execute("BEGIN IMMEDIATE")

@@ -30,7 +30,7 @@ from ...errors import Unavailable
 from ...messages import get_logger
 from ...model import Signal
 from ...thread_queue import ThreadQueue
-from .signals import FULL, SignalSocket
+from .signals import FULL, SignalPort
 from .watcher import TICK_S, ProcessWatcher
 
 log = get_logger("holdfast.sqlite")
@@ -51,7 +51,7 @@ class SignalListener:
     def __init__(self, watcher: ProcessWatcher, is_closed: Callable[[], bool]) -> None:
         self.watcher = watcher
         self._is_closed = is_closed
-        self._socket: SignalSocket | None = None
+        self._socket: SignalPort | None = None
         self._deliver: Deliver | None = None
         self._resync: Callable[[], None] | None = None
         self._binding = threading.Lock()
@@ -75,7 +75,7 @@ class SignalListener:
         """Whether the socket that receives notifications exists."""
         return self._socket is not None
 
-    def bind(self, signal_socket: SignalSocket, deliver: Deliver, resync: Callable[[], None]) -> socket.socket | None:
+    def bind(self, signal_socket: SignalPort, deliver: Deliver, resync: Callable[[], None]) -> socket.socket | None:
         """Open the Unix socket on which this client receives lock notifications from other processes, and return it.
         Return None if it is already open.
         """
@@ -95,7 +95,7 @@ class SignalListener:
             self._socket = signal_socket
             return receiver
 
-    def rebind(self, signal_socket: SignalSocket) -> None:
+    def rebind(self, signal_socket: SignalPort) -> None:
         """Create a new socket for receiving notifications, because the old one was deleted."""
         old = signal_socket.receiver
         self._start(signal_socket.bind())
@@ -270,11 +270,11 @@ class SignalListener:
         except NotImplementedError:
             return False
         self._read_by_loop = receiver
-        self._wake = lambda: _call_soon(loop, self._start_ticking)
+        self._wake = lambda: _call_soon(loop, lambda: self._start_ticking(loop))
         self._start = lambda new: _call_soon(loop, lambda: self._replace_on(loop, new))
         self._paused = True
         if self.watcher.needed:
-            self._start_ticking()
+            self._start_ticking(loop)
         return True
 
     def _replace_on(self, loop: asyncio.AbstractEventLoop, new: socket.socket) -> None:
@@ -288,12 +288,12 @@ class SignalListener:
             loop.remove_reader(receiver)
             receiver.close()
 
-    def _start_ticking(self) -> None:
+    def _start_ticking(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._paused:
             self._paused = False
-            self._tick_repeatedly()
+            self._tick_repeatedly(loop)
 
-    def _tick_repeatedly(self) -> None:
+    def _tick_repeatedly(self, loop: asyncio.AbstractEventLoop) -> None:
         """Check for dead processes in the queues of the locks that this client is waiting for.
 
         Schedule the next check on the event loop if the client is still waiting.
@@ -304,7 +304,7 @@ class SignalListener:
         # waiter that arrives just too late then sees the flag, and restarts the timer.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
-            asyncio.get_running_loop().call_later(TICK_S, self._tick_repeatedly)
+            loop.call_later(TICK_S, self._tick_repeatedly, loop)
 
 
 def _wait_function(receiver: socket.socket) -> Callable[[float | None], object]:

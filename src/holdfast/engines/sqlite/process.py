@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import secrets
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Sequence
-from pathlib import Path
 from typing import TypeVar
 
 from ... import model
@@ -21,13 +19,10 @@ from ...contract import Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...messages import get_logger
 from ...model import Signal, Turnstile
-from ..common.own_thread import in_own_thread
-from . import liveness, signals
-from .database import NO_FILE, SqliteFile
-from .file import file_mode, live_folder
+from .database import NO_FILE
 from .listener import SignalListener
-from .liveness import LivenessChecks, LivenessLock
-from .signals import SignalSocket
+from .signals import SignalPort
+from .system import Liveness, OperatingSystem
 from .turnstile import TurnstileTransaction
 from .watcher import ProcessWatcher
 
@@ -61,23 +56,26 @@ class SqliteProcess:
     # returns the time in microseconds, from which new fencing tokens are derived. If the database file is missing and
     # `creates` is false, it is treated as empty instead of being created.
 
-    def __init__(self, path: Path, prefix: str, clock: Clock, tokens_us: Clock, creates: bool = True) -> None:
-        self.inbox = secrets.token_hex(6)
-        self._path = path
+    def __init__(
+        self, system: OperatingSystem, prefix: str, clock: Clock, tokens_us: Clock, creates: bool = True
+    ) -> None:
+        self.inbox = system.new_inbox()
+        self._system = system
+        self._path = system.path
         self._prefix = prefix
         self._clock = clock
         self._tokens_us = tokens_us
-        self._folder = live_folder(path)
-        self._database = SqliteFile(path, creates)
+        self._folder = system.folder
+        self._database = system.database(creates)
         # Do not take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
-        # takes the mutex to `in_own_thread`, which runs it in a helper thread. The only exception is in `close`.
+        # takes the mutex to `uninterrupted`, which runs it in a helper thread. The only exception is in `close`.
         self._opening = threading.Lock()
-        self._liveness_lock: LivenessLock | None = None
-        self._socket: SignalSocket | None = None
+        self._liveness_lock: Liveness | None = None
+        self._socket: SignalPort | None = None
         self._watched: set[str] = set()
         self._file = NO_FILE
         self._closed = False
-        self._is_alive = LivenessChecks(self._folder).is_alive
+        self._is_alive = system.liveness_check()
         self.listener = SignalListener(ProcessWatcher(self._is_alive), lambda: self._closed)
 
     @property
@@ -94,7 +92,7 @@ class SqliteProcess:
         signal_socket = self._socket or self._open(timeout_s)
         reply = self._run(request.body, timeout_s, signal_socket, wait=wait)
         if signal_socket is not None and self._database.file != self._file:
-            in_own_thread(functools.partial(self._move_to_new_file, signal_socket))
+            self._system.uninterrupted(functools.partial(self._move_to_new_file, signal_socket))
         return request.parse(reply)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
@@ -111,7 +109,7 @@ class SqliteProcess:
         self,
         body: Callable[[TurnstileTransaction], T],
         timeout_s: float,
-        signal_socket: SignalSocket | None,
+        signal_socket: SignalPort | None,
         *,
         wait: bool = True,
     ) -> T:
@@ -149,7 +147,7 @@ class SqliteProcess:
 
     # The following methods notify other clients after a transaction has ended.
 
-    def _after_commit(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
+    def _after_commit(self, tx: TurnstileTransaction, signal_socket: SignalPort) -> None:
         """Carry out the side effects of the SQLite transaction ``tx``, now that it has committed.
 
         Send its notifications, such as "you now hold the lock". Also update which other processes this
@@ -166,7 +164,7 @@ class SqliteProcess:
             if not self._send(signal_socket, inbox, sent):
                 self._unwatch_for(inbox, [signal.key for signal in sent if signal.kind == model.CHANGED])
 
-    def _after_failure(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
+    def _after_failure(self, tx: TurnstileTransaction, signal_socket: SignalPort) -> None:
         """Tell the clients affected by the failed transaction ``tx`` to check their locks again.
 
         The transaction may have been committed despite the error. The notifications are sent through ``signal_socket``.
@@ -176,7 +174,7 @@ class SqliteProcess:
                 signal_socket, inbox, [s if s.kind == model.CHANGED else Signal(model.NUDGE, s.key) for s in sent]
             )
 
-    def _send(self, signal_socket: SignalSocket, inbox: str, sent: Sequence[Signal]) -> bool:
+    def _send(self, signal_socket: SignalPort, inbox: str, sent: Sequence[Signal]) -> bool:
         """Send lock notifications to a client. Return False if that client's process has ended.
 
         ``inbox`` is the recipient's id, and ``sent`` is the list of notifications.
@@ -221,7 +219,7 @@ class SqliteProcess:
         self.listener.watcher.forget(Signal(model.CHANGED, turnstile.address))
         return in_transaction("unwatch", lambda tx: tx.unwatch(turnstile.address, self.inbox))
 
-    def opened(self, timeout_s: float) -> SignalSocket:
+    def opened(self, timeout_s: float) -> SignalPort:
         """Open the SQLite file if necessary, and return this client's socket for lock notifications.
 
         Processes that share the file notify each other through such sockets. The first call creates the socket.
@@ -230,15 +228,15 @@ class SqliteProcess:
         signal_socket = self._socket or self._open(timeout_s)
         if signal_socket is None:
             raise Unavailable(f"there is no file {self._path}: check the path of the SQLite database")
-        if not self._folder.is_dir():
+        if not self._system.has_folder():
             # This transaction creates the file and its folder.
             self.call(in_transaction("listen", lambda tx: None), timeout_s)
         return signal_socket
 
-    def _open(self, timeout_s: float) -> SignalSocket | None:
-        return in_own_thread(functools.partial(self._open_locked, timeout_s))
+    def _open(self, timeout_s: float) -> SignalPort | None:
+        return self._system.uninterrupted(functools.partial(self._open_locked, timeout_s))
 
-    def _open_locked(self, timeout_s: float) -> SignalSocket | None:
+    def _open_locked(self, timeout_s: float) -> SignalPort | None:
         with self._opening:
             if self._socket is not None:
                 return self._socket
@@ -248,20 +246,19 @@ class SqliteProcess:
             if self._database.is_stand_in:
                 return None
             try:
-                mode = file_mode(self._path)
                 if self._liveness_lock is None:
-                    self._liveness_lock = LivenessLock(self._folder, self.inbox, mode)
-                signal_socket = SignalSocket(self._folder, self.inbox, mode)
+                    self._liveness_lock = self._system.show_alive(self.inbox)
+                signal_socket = self._system.signal_port(self.inbox)
                 self._file = self._database.file
                 with contextlib.suppress(Unavailable):
-                    for inbox in liveness.dead_processes(self._folder):
+                    for inbox in self._system.dead_processes():
                         self._clean_up_after(inbox, timeout_s, signal_socket)
             except OSError as error:
                 raise Unavailable(f"{self._folder} cannot be used: {error.strerror}") from error
             self._socket = signal_socket
             return signal_socket
 
-    def _move_to_new_file(self, signal_socket: SignalSocket) -> None:
+    def _move_to_new_file(self, signal_socket: SignalPort) -> None:
         """Recreate this client's helper files if they are missing because someone deleted the SQLite database
         and a new one was created.
 
@@ -275,10 +272,9 @@ class SqliteProcess:
                 return
             self._file = self._database.file
             try:
-                mode = file_mode(self._path)
                 if self._liveness_lock is not None and not self._liveness_lock.exists:
                     self._liveness_lock.close(remove=False)
-                    self._liveness_lock = LivenessLock(self._folder, self.inbox, mode)
+                    self._liveness_lock = self._system.show_alive(self.inbox)
                 if signal_socket.receiver is not None and not signal_socket.exists:
                     self.listener.rebind(signal_socket)
             except OSError as error:
@@ -290,12 +286,12 @@ class SqliteProcess:
         for address in list(self._watched):
             self._run(functools.partial(TurnstileTransaction.watch, turnstile_address=address), CLOSE_S, signal_socket)
 
-    def _clean_up_after(self, inbox: str, timeout_s: float, signal_socket: SignalSocket) -> None:
+    def _clean_up_after(self, inbox: str, timeout_s: float, signal_socket: SignalPort) -> None:
         """Release all locks of the dead process whose client id is ``inbox``, and delete the socket on which
         it received notifications.
         """
         self._run(lambda tx: tx.remove_claims_of([inbox]), timeout_s, signal_socket)
-        signals.remove(self._folder, inbox)
+        self._system.remove_signal_port(inbox)
 
     def close(self) -> None:
         self._closed = True
@@ -305,7 +301,7 @@ class SqliteProcess:
             # thread, because another thread would wait for the interrupted call forever.
             self._close_locked()
         else:
-            in_own_thread(self._close_locked)
+            self._system.uninterrupted(self._close_locked)
 
     def _close_locked(self) -> None:
         with self._opening:

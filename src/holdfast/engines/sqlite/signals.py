@@ -14,6 +14,7 @@ import secrets
 import socket
 import tempfile
 import weakref
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -53,23 +54,75 @@ An empty datagram would look like a closed socket.
 _NO_RECEIVER = (errno.ENOENT, errno.ECONNREFUSED)
 
 
-class SignalSocket:
+class SignalPort(ABC):
+    """Turns one client's signals into datagrams and back. A subclass carries the datagrams."""
+
+    def __init__(self, inbox: str) -> None:
+        self._inbox = inbox
+        self._key = b""
+        self.receiver: socket.socket | None = None
+
+    @abstractmethod
+    def bind(self) -> socket.socket:
+        """Create and return the socket on which this process receives notifications."""
+
+    @property
+    @abstractmethod
+    def exists(self) -> bool:
+        """Whether other processes can still find the socket on which this one receives."""
+
+    @abstractmethod
+    def _send(self, inbox: str, data: bytes) -> None:
+        """Send one datagram without blocking, or raise the `OSError` of a datagram socket."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close the sockets for sending. The receiving socket is closed by the thread that reads it."""
+
+    def send(self, inbox: str, signals: Sequence[Signal]) -> bool:
+        """Send notifications to another process. Return False if that process has ended."""
+        for start in range(0, len(signals), PER_DATAGRAM):
+            text = SEPARATOR.join([part for signal in signals[start : start + PER_DATAGRAM] for part in signal])
+            try:
+                self._send(inbox, text.encode(errors="surrogateescape"))
+            except BlockingIOError:
+                # The receiver's queue is full, so this datagram is lost. That is safe: a receiver that finds its queue
+                # full assumes a loss, and re-reads the state of all its locks.
+                return True
+            except OSError as error:
+                if error.errno in _NO_RECEIVER:
+                    return False
+                raise
+        return True
+
+    def wake(self) -> None:
+        """Wake the thread of this process that waits for notifications."""
+        with contextlib.suppress(OSError):
+            self._send(self._inbox, WAKE)
+
+    def read(self, data: bytes) -> list[Signal]:
+        """Parse the datagram ``data`` into a list of lock notifications, such as "the lock was granted"."""
+        if not data.startswith(self._key):
+            return []
+        parts = iter(data[len(self._key) :].decode(errors="surrogateescape").split(SEPARATOR))
+        return list(map(Signal, parts, parts))
+
+
+class SignalSocket(SignalPort):
     """Sends notifications about locks to other processes of this machine, and can receive them."""
 
     # Each process has its own socket in `folder`. The socket is named after `inbox`, the id
     # that identifies the process.
 
     def __init__(self, folder: Path, inbox: str, mode: int) -> None:
+        super().__init__(inbox)
         self._folder = folder
-        self._inbox = inbox
         self._mode = mode
         self._unix = UNIX
         self._short = folder if not self._unix else _short_path(folder, len(inbox) + len(SUFFIX) + 1)
-        self._key = b""
         self._sender = self._socket()
         self._peers: dict[str, socket.socket] = {}
         self._closed = False
-        self.receiver: socket.socket | None = None
         _sockets.add(self)
 
     def _socket(self) -> socket.socket:
@@ -78,7 +131,6 @@ class SignalSocket:
         return made
 
     def bind(self) -> socket.socket:
-        """Create and return the socket on which this process receives notifications."""
         receiver = self._socket()
         try:
             self._bind(receiver)
@@ -106,24 +158,7 @@ class SignalSocket:
 
     @property
     def exists(self) -> bool:
-        """Whether the file of the Unix socket on which this process receives notifications still exists."""
         return (self._folder / (self._inbox + SUFFIX)).exists()
-
-    def send(self, inbox: str, signals: Sequence[Signal]) -> bool:
-        """Send notifications to another process. Return False if that process has ended."""
-        for start in range(0, len(signals), PER_DATAGRAM):
-            text = SEPARATOR.join([part for signal in signals[start : start + PER_DATAGRAM] for part in signal])
-            try:
-                self._send(inbox, text.encode(errors="surrogateescape"))
-            except BlockingIOError:
-                # The receiver's queue is full, so this datagram is lost. That is safe: a receiver that finds its queue
-                # full assumes a loss, and re-reads the state of all its locks.
-                return True
-            except OSError as error:
-                if error.errno in _NO_RECEIVER:
-                    return False
-                raise
-        return True
 
     def _send(self, inbox: str, data: bytes) -> None:
         if not self._unix:
@@ -161,20 +196,7 @@ class SignalSocket:
         if peer is not None:
             peer.close()
 
-    def wake(self) -> None:
-        """Wake the thread of this process that waits for notifications."""
-        with contextlib.suppress(OSError):
-            self._send(self._inbox, WAKE)
-
-    def read(self, data: bytes) -> list[Signal]:
-        """Parse the datagram ``data`` into a list of lock notifications, such as "the lock was granted"."""
-        if not data.startswith(self._key):
-            return []
-        parts = iter(data[len(self._key) :].decode(errors="surrogateescape").split(SEPARATOR))
-        return list(map(Signal, parts, parts))
-
     def close(self) -> None:
-        """Close the sockets for sending. The receiving socket is closed by the thread that reads it."""
         self._closed = True
         self._sender.close()
         for inbox in list(self._peers):

@@ -1,0 +1,100 @@
+"""What the SQLite engine takes from the operating system: a connection, random ids, lock files, sockets and threads.
+
+`SqliteProcess` reaches all of them through an `OperatingSystem`. The simulator passes in another one, and so
+runs the engine's decisions unchanged.
+"""
+
+from __future__ import annotations
+
+import secrets
+import sqlite3
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+from ..common.own_thread import in_own_thread
+from . import clock, liveness, signals
+from .database import SqliteFile
+from .file import file_mode, live_folder
+from .liveness import LivenessChecks, LivenessLock
+from .signals import SignalPort, SignalSocket
+
+T = TypeVar("T")
+
+
+class Database(Protocol):
+    """One client's connection to the database. `SqliteFile` describes the members."""
+
+    file: tuple[int, int]
+
+    @property
+    def is_open(self) -> bool: ...
+
+    @property
+    def is_stand_in(self) -> bool: ...
+
+    @property
+    def is_used_by_this_thread(self) -> bool: ...
+
+    def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T: ...
+
+    def close(self, timeout_s: float) -> None: ...
+
+
+class Liveness(Protocol):
+    """What shows other processes that this one is alive. `LivenessLock` describes the members."""
+
+    fd: int
+
+    @property
+    def exists(self) -> bool: ...
+
+    def close(self, *, remove: bool) -> None: ...
+
+
+class OperatingSystem:
+    """The operating system's side of the SQLite file at ``path``."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.folder = live_folder(path)
+
+    def boot_id(self) -> str:
+        """Return an id that changes whenever the machine starts."""
+        return clock.boot_id()
+
+    def new_inbox(self) -> str:
+        """Return an id that no other client of the file has."""
+        return secrets.token_hex(6)
+
+    def database(self, creates: bool) -> Database:
+        """Return a new connection, which opens the file at its first transaction."""
+        return SqliteFile(self.path, creates)
+
+    def has_folder(self) -> bool:
+        """Return whether the folder for lock files and sockets exists."""
+        return self.folder.is_dir()
+
+    def show_alive(self, inbox: str) -> Liveness:
+        """Show other processes that the client ``inbox`` is alive, until the result is closed or the process ends."""
+        return LivenessLock(self.folder, inbox, file_mode(self.path))
+
+    def liveness_check(self) -> Callable[[str], bool]:
+        """Return a function that says whether a client is alive. If in doubt, it returns True."""
+        return LivenessChecks(self.folder).is_alive
+
+    def dead_processes(self) -> Iterator[str]:
+        """Yield some clients that ended without cleaning up. Each is forgotten when the next one is asked for."""
+        return liveness.dead_processes(self.folder)
+
+    def signal_port(self, inbox: str) -> SignalPort:
+        """Return the means by which the client ``inbox`` sends and receives signals."""
+        return SignalSocket(self.folder, inbox, file_mode(self.path))
+
+    def remove_signal_port(self, inbox: str) -> None:
+        """Delete the socket of a client that has ended."""
+        signals.remove(self.folder, inbox)
+
+    def uninterrupted(self, function: Callable[[], T]) -> T:
+        """Call ``function`` where no signal handler can interrupt it."""
+        return in_own_thread(function)
