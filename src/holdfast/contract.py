@@ -322,8 +322,8 @@ class Engine(Protocol):
 
         ``op_id`` is an idempotency key that makes retries safe.
         """
-        # On every engine, the cost of this request must depend only on how much data it writes, not on how much
-        # the record already contains.
+        # The cost of this request must depend only on how much data it writes, not on how much the record already
+        # contains. The exception is the document engine, which writes a cell's whole document.
         ...
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:

@@ -17,7 +17,7 @@ from holdfast.engines import engine_for
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
-from holdfast.model import CellReply, Change, Fence, Turnstile
+from holdfast.model import Change, Fence, Turnstile
 from holdfast.testing.contract.seats import Seat
 
 from .conftest import STORES
@@ -88,7 +88,7 @@ class Beside(RuleBasedStateMachine):
     @rule(name=NAMES, token=TOKENS, claim=st.sampled_from("pq"), opening=st.integers(1, 2), home=st.sampled_from("st"))
     def open(self, name: str, token: int, claim: str, opening: int, home: str) -> None:
         fence = Fence(f"lock:{home}", token, claim, opening)
-        self.same(lambda seat: self.told(seat.open(name, fence)))
+        self.same(lambda seat: seat.open(name, fence))
 
     @rule(
         name=NAMES, token=TOKENS, claim=st.sampled_from("pq"), opening=st.integers(1, 2), behind=st.integers(0, 1),
@@ -102,7 +102,7 @@ class Beside(RuleBasedStateMachine):
         change = Change(key, entry, create)
 
         def done(seat: Seat) -> Any:
-            return self.told(seat.put(name, fence, seat.read(name).version - behind, op, value, [change]))
+            return seat.put(name, fence, seat.read(name).version - behind, op, value, [change])
 
         self.same(done)
 
@@ -117,10 +117,6 @@ class Beside(RuleBasedStateMachine):
     @rule(name=NAMES)
     def drop(self, name: str) -> None:
         self.same(lambda seat: seat.call(seat.engine.drop(name)))
-
-    @staticmethod
-    def told(reply: CellReply) -> Any:
-        return reply if reply.accepted else (reply.foreign, reply.accepted)
 
     @invariant()
     def they_agree(self) -> None:

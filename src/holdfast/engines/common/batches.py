@@ -1,15 +1,14 @@
-"""Groups lease renewals into batches by lock.
-
-Some engines read a lock's queue of holders and waiters whenever they renew a lease. Grouping lets one read serve
-many leases of the same lock.
-"""
+"""Splits work into batches that fit one request: renewals by lock, and keys by their size."""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from typing import TypeVar
 
 from ...model import Claim, Turnstile
+
+T = TypeVar("T")
 
 CLAIMS_AT_ONCE = 1000
 """The maximum number of leases on one lock that are renewed together. Handling a larger reply would
@@ -20,7 +19,8 @@ block an event loop too long.
 def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterator[list[tuple[Turnstile, Claim]]]:
     """Split lease renewals into batches, and keep the leases of each lock together.
 
-    ``items`` has one (lock, lease) pair for each renewal. ``most`` is the maximum number of locks in a batch.
+    ``items`` has one (lock, lease) pair for each renewal. ``most`` is the maximum number of locks in a batch. Some
+    engines read a lock's queue whenever they renew a lease, and so one read serves many leases.
     """
     queues: dict[Hashable, list[tuple[Turnstile, Claim]]] = {}
     for turnstile, claim in items:
@@ -32,3 +32,19 @@ def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterato
     )
     while batch := list(itertools.islice(parts, most)):
         yield list(itertools.chain.from_iterable(batch))
+
+
+def by_size(items: Iterable[T], size: Callable[[T], int], most: int, most_bytes: int) -> list[list[T]]:
+    """Split ``items``, in their order, into batches of at most ``most`` items and ``most_bytes`` bytes.
+
+    An item that is larger than that gets a batch of its own.
+    """
+    batches: list[list[T]] = []
+    room = 0
+    for item in items:
+        if not batches or len(batches[-1]) == most or size(item) > room:
+            batches.append([])
+            room = most_bytes
+        batches[-1].append(item)
+        room -= size(item)
+    return batches

@@ -1,26 +1,43 @@
-"""Decides whether to accept each request to write a "cell", a stored value that only a lock's holder may write.
+"""The rule of cells: decides each open and put from the stored head, without I/O.
 
-This module does no I/O. The in-memory engine and the document-store engine share it.
+Every engine that decides in Python calls it. The scripts of Redis, the quorum and PostgreSQL repeat it on their
+servers, and the contract suite holds them to the same replies.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 
 from ...model import CellReply, CellSnapshot, Change, Fence
 
 
 class CellHead(NamedTuple):
-    """A stored value that only a lock's holder may write, together with its metadata.
+    """A cell without its entries: the fence, the version, the value, and the id and reply of the last put.
 
-    The metadata is the writer's fencing token, a version number, and the id and reply of the last write.
+    An engine that stores the value apart may leave it out for a put, which only passes it on.
     """
 
     fence: Fence
     version: int = 1
     value: bytes | None = None
     last_put: tuple[str, CellReply] = ("", CellReply(False))
+
+    @classmethod
+    def from_stored(cls, fence: Fence, version: int, op_id: str, applied: str, value: bytes | None = None) -> CellHead:
+        """Rebuild a head from its stored fields. ``op_id`` and ``applied`` are what `stored_put` returned."""
+        if not op_id:
+            return cls(fence, version, value)
+        reply = _accepted_put(fence, version, [digit == "1" for digit in applied])
+        return cls(fence, version, value, (op_id, reply))
+
+    def stored_put(self) -> tuple[str, str]:
+        """Return the last put as engines store it: its id, and a digit for each change, "1" if it was applied.
+
+        Both are empty if there was no put since the opening.
+        """
+        op_id, reply = self.last_put
+        return op_id, "".join("01"[one] for one in reply.applied)
 
 
 class CellPut(NamedTuple):
@@ -39,7 +56,8 @@ def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]
 
     ``fence`` contains the token. ``head`` is the value's current state, or None if the value is new.
 
-    Return a `CellReply` and the new state. The reply is a refusal if the token is outdated.
+    Return a `CellReply` and the new state. That is ``head`` itself if there is nothing to store. A refusal has
+    no value.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)
@@ -57,7 +75,7 @@ def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]
 
 def put(
     head: CellHead | None,
-    entries: Mapping[str, bytes],
+    existing: Container[str],
     fence: Fence,
     version: int,
     op_id: str,
@@ -69,8 +87,9 @@ def put(
     The writer's fencing token ``fence`` and its ``version`` must both equal those in ``head``, the current state. Even
     a higher token is refused: a new lock holder must call `open_cell` first.
 
-    ``value`` is the new value, or None to keep the old one. ``changes`` updates ``entries``, the key-value pairs stored
-    with the value. A retry with the same ``op_id`` gets the earlier reply again.
+    ``value`` is the new value, or None to keep the old one. ``changes`` updates the entries. ``existing`` has the keys
+    of the stored entries, or at least those among `keys_to_look_up`. A retry with the same ``op_id``, which must not be
+    empty, gets the earlier reply again.
     """
     if head is None:
         return CellPut(CellReply(False))
@@ -81,14 +100,23 @@ def put(
     written: dict[str, bytes | None] = {}
     applied: list[bool] = []
     for change in changes:
-        exists = (written[change.key] if change.key in written else entries.get(change.key)) is not None
+        exists = written[change.key] is not None if change.key in written else change.key in existing
         applies = exists if change.value is None else not (change.create and exists)
         if applies:
             written[change.key] = change.value
         applied.append(applies)
-    reply = CellReply(True, head.version + 1, fence.token, None, tuple(applied), False, fence.turnstile)
+    reply = _accepted_put(fence, head.version + 1, applied)
     new_value = head.value if value is None else value
     return CellPut(reply, CellHead(fence, head.version + 1, new_value, (op_id, reply)), written)
+
+
+def keys_to_look_up(changes: Sequence[Change]) -> list[str]:
+    """Return the keys of which `put` must know whether they exist: those that ``changes`` create or delete."""
+    return list({change.key: None for change in changes if change.create or change.value is None})
+
+
+def _accepted_put(fence: Fence, version: int, applied: Sequence[bool]) -> CellReply:
+    return CellReply(True, version, fence.token, None, tuple(applied), False, fence.turnstile)
 
 
 def read(head: CellHead, entries: Mapping[str, bytes], keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:

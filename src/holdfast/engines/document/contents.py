@@ -9,7 +9,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from ...contract import LAYOUT
 from ...errors import HoldfastError, other_layout
-from ...model import CellReply, Claim, Fence, Turnstile
+from ...model import Claim, Fence, Turnstile
 from ..common.cell_change import CellHead
 from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Tombstone
 from .timing import Timing
@@ -223,24 +223,20 @@ def _load_entry(fields: dict[str, Any], known: QueueEntry | None, shift_s: float
 
 
 def _dump_cell(state: CellState, timing: Timing) -> dict[str, Any]:
-    head, (op_id, reply) = state.head, state.head.last_put
+    head, last_put = state.head, state.head.stored_put()
     return {
         "fence": head.fence,
         "version": head.version,
         "value": None if head.value is None else _pack(head.value),
-        "last": [op_id, "".join("01"[one] for one in reply.applied)] if reply.accepted else None,
+        "last": last_put if last_put[0] else None,
         "entries": {key: _pack(value) for key, value in state.entries.items()},
     }
 
 
 def _load_cell(fields: dict[str, Any], known: CellState | None, timing: Timing) -> CellState:
     fence, version, value = Fence(*fields["fence"]), fields["version"], fields["value"]
-    last_put = "", CellReply(False)
-    if fields["last"] is not None:
-        op_id, applied = fields["last"]
-        done = tuple(one == "1" for one in applied)
-        last_put = op_id, CellReply(True, version, fence.token, None, done, False, fence.turnstile)
-    head = CellHead(fence, version, None if value is None else base64.b64decode(value), last_put)
+    op_id, applied = fields["last"] or ("", "")
+    head = CellHead.from_stored(fence, version, op_id, applied, None if value is None else base64.b64decode(value))
     return CellState(head, {key: base64.b64decode(entry) for key, entry in fields["entries"].items()})
 
 

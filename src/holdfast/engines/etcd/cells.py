@@ -14,12 +14,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import unquote
 
 from ...contract import LAYOUT
 from ...errors import Misuse, OutcomeUnknown, other_layout
 from ...model import CellReply, CellSnapshot, Change, Fence
+from ..common import cell_change
+from ..common.batches import by_size
+from ..common.cell_change import CellHead
 from .queue import quoted
 from .replies import KeyValue, RangeResponse, checked
 from .requests import KeyRange, after, changed_at, delete, get, nested, put, txn, under
@@ -34,37 +37,8 @@ operations each still fit.
 
 MAX_CHANGES = GROUP * GROUP
 ENTRIES_AT_ONCE = 2000
-
-
-class CellHeader(NamedTuple):
-    """The metadata that etcd stores for a lock-protected value.
-
-    It contains the current writer's fencing token, the value's version, and the id and result of the last write.
-    """
-
-    fence: Fence
-    version: int
-    op_id: str
-    # The result of the last write, with one digit for each key that it tried to set or delete: "1" if that
-    # had an effect, "0" if not.
-    applied: str
-    # The etcd revision at which this record was last written, or 0 if it is not in etcd yet.
-    revision: int
-
-    def pack(self) -> bytes:
-        """Serialize this metadata of a stored value, such as its version and its writer's
-        fencing token, to JSON for etcd.
-        """
-        return json.dumps([LAYOUT, *self.fence, self.version, self.op_id, self.applied]).encode()
-
-    @property
-    def reply(self) -> CellReply:
-        """Rebuild the result of the last successful write to a value in etcd, from the metadata that the write saved.
-
-        If that write is retried, its caller gets this same result again.
-        """
-        applied = tuple(flag == "1" for flag in self.applied)
-        return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
+KEY_BYTES_AT_ONCE = 1_000_000
+"""The maximum size of the keys that one request reads. etcd accepts requests of up to 1.5 MB."""
 
 
 class CellOperations:
@@ -85,25 +59,10 @@ class CellOperations:
         base = self._base(cell)
         for _ in range(TRIES):
             responses, _ = yield from _read([_get(base + b"f"), _get(base + b"v")])
-            header = _header(responses[0])
-            if header is None:
-                header = CellHeader(fence, 1, "", "", 0)
-                if (yield from _write(base, header, [])):
-                    return CellReply(True, 1, fence.token, turnstile=fence.turnstile)
-                continue
-            stored = header.fence
-            if stored.turnstile != fence.turnstile:
-                return CellReply(False, header.version, stored.token, foreign=True, turnstile=stored.turnstile)
-            newer = fence.token > stored.token or (
-                fence.token == stored.token and fence.claim == stored.claim and fence.opening > stored.opening
-            )
-            if newer:
-                header = CellHeader(fence, header.version + 1, "", "", header.revision)
-                if not (yield from _write(base, header, [])):
-                    continue
-            accepted = newer or fence == stored
-            value = _value(responses[1])
-            return CellReply(accepted, header.version, header.fence.token, value, (), False, fence.turnstile)
+            stored = _head(responses[0], _value(responses[1]))
+            reply, head = cell_change.open_cell(stored, fence)
+            if head is stored or (yield from _write(base, responses[0], head, [])):
+                return reply
         raise _changed_too_often(cell)
 
     def put(
@@ -118,25 +77,19 @@ class CellOperations:
         that is stored with the value.
         """
         base = self._base(cell)
-        paths = {change.key: _entry(base, change.key) for change in changes}
-        conditional = list({change.key: None for change in changes if change.create or change.value is None})
+        asked = cell_change.keys_to_look_up(changes)
+        reads = [_get(base + b"f"), *(_get(_entry(base, key), keys_only=True) for key in asked)]
         for _ in range(TRIES):
-            reads = [_get(paths[key], keys_only=True) for key in conditional]
-            responses, _ = yield from _read([_get(base + b"f"), *reads])
-            header = _header(responses[0])
-            if header is not None and header.fence == fence and header.op_id == op_id:
-                return header.reply
-            if header is None:
-                return CellReply(False)
-            if header.fence != fence or header.version != version:
-                return CellReply(False, header.version, header.fence.token, turnstile=header.fence.turnstile)
-            existing = {key: bool(found.kvs) for key, found in zip(conditional, responses[1:], strict=True)}
-            operations, applied = _change_entries(changes, paths, existing)
+            (header, *entries), _ = yield from _read(reads)
+            existing = {key for key, found in zip(asked, entries, strict=True) if found.kvs}
+            done = cell_change.put(_head(header), existing, fence, version, op_id, value, changes)
+            if done.head is None:
+                return done.reply
+            operations = [_set(_entry(base, key), entry) for key, entry in done.entries.items()]
             if value is not None:
                 operations.append(put(base + b"v", value))
-            header = CellHeader(fence, version + 1, op_id, applied, header.revision)
-            if (yield from _write(base, header, operations)):
-                return header.reply
+            if (yield from _write(base, header, done.head, operations)):
+                return done.reply
         raise _changed_too_often(cell)
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
@@ -145,20 +98,22 @@ class CellOperations:
         ``keys`` selects the entries to read; None means all. The main value is read only if ``with_value`` is true.
         """
         base = self._base(cell)
-        reads = [_get(_entry(base, key)) for key in dict.fromkeys(keys or ())]
-        if keys is None:
-            reads = [get(under(base + b"e/"), limit=ENTRIES_AT_ONCE)]
+        paths = (_entry(base, key) for key in dict.fromkeys(keys or ()))
+        batches = by_size(paths, len, ENTRIES_AT_ONCE, KEY_BYTES_AT_ONCE) or [[]]
+        reads = [get(under(base + b"e/"), limit=ENTRIES_AT_ONCE)] if keys is None else map(_get, batches[0])
         responses, revision = yield from _read([_get(base + b"f"), _get(base + b"v", keys_only=not with_value), *reads])
-        header = _header(responses[0])
-        if header is None:
+        head = _head(responses[0], _value(responses[1]))
+        if head is None:
             return CellSnapshot()
+        for batch in batches[1:]:
+            more, _ = yield from _read([get(KeyRange(path), revision=revision) for path in batch])
+            responses += more
         found = [kv for response in responses[2:] for kv in response.kvs]
         if keys is None and responses[2].more:
             found += yield from _read_rest(base, found[-1], revision)
         start = len(base) + 2
         entries = {unquote(kv.key[start:].decode()): kv.value for kv in found}
-        value = _value(responses[1]) if with_value else None
-        return CellSnapshot(value, header.version, header.fence.token, header.fence.claim, entries)
+        return cell_change.read(head, entries, None, with_value)
 
     def drop(self, cell: str) -> Operation[bool]:
         """Delete everything that etcd stores for the value named ``cell``. Return whether it existed."""
@@ -177,27 +132,8 @@ def _get(key: bytes, keys_only: bool = False) -> bytes:
     return get(KeyRange(key), keys_only=keys_only)
 
 
-def _change_entries(
-    changes: Sequence[Change], paths: dict[str, bytes], existing: dict[str, bool]
-) -> tuple[list[bytes], str]:
-    """Build the etcd put and delete operations that carry out ``changes``, a list of updates to a stored dictionary.
-
-    Also return a string with one digit per change: "1" if it has an effect, else "0". ``paths`` maps dictionary keys to
-    etcd keys. ``existing`` says which keys exist, and is updated in place.
-    """
-    final: dict[str, bytes | None] = {}
-    applied = ""
-    for change in changes:
-        exists = existing.get(change.key, False)
-        applies = exists if change.value is None else not (change.create and exists)
-        applied += "1" if applies else "0"
-        if applies:
-            existing[change.key] = change.value is not None
-            final[change.key] = change.value
-    operations = [
-        delete(KeyRange(paths[key])) if value is None else put(paths[key], value) for key, value in final.items()
-    ]
-    return operations, applied
+def _set(key: bytes, value: bytes | None) -> bytes:
+    return delete(KeyRange(key)) if value is None else put(key, value)
 
 
 def _grouped(operations: list[bytes]) -> list[bytes]:
@@ -236,25 +172,24 @@ def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[Key
         last = found[-1]
 
 
-def _write(base: bytes, header: CellHeader, operations: list[bytes]) -> Operation[bool]:
-    """Update a value and its metadata in one etcd transaction. Return False, and write nothing, if the metadata has
-    changed since it was read at the etcd revision ``header.revision``.
+def _write(base: bytes, header: RangeResponse, head: CellHead, operations: list[bytes]) -> Operation[bool]:
+    """Store ``head`` as the cell's header and run ``operations``, in one transaction.
 
-    ``base`` is the prefix of the value's etcd keys. ``header`` is the metadata to save. ``operations`` are the etcd
-    puts and deletes that update the data.
+    Return False, and write nothing, if the stored header is no longer the one that was read as ``header``.
     """
     key = base + b"f"
-    unchanged = changed_at(KeyRange(key), header.revision)
-    (reply,) = yield [txn([unchanged], [put(key, header.pack()), *_grouped(operations)])]
+    unchanged = changed_at(KeyRange(key), header.kvs[0].changed if header.kvs else 0)
+    packed = json.dumps([LAYOUT, *head.fence, head.version, *head.stored_put()]).encode()
+    (reply,) = yield [txn([unchanged], [put(key, packed), *_grouped(operations)])]
     return bool(checked(reply).succeeded)
 
 
-def _header(response: RangeResponse) -> CellHeader | None:
-    for kv in response.kvs:
+def _head(header: RangeResponse, value: bytes | None = None) -> CellHead | None:
+    for kv in header.kvs:
         layout, *rest = json.loads(kv.value)
         if layout != LAYOUT:
             raise other_layout("this cell", layout, LAYOUT)
-        return CellHeader(Fence(*rest[:4]), rest[4], rest[5], rest[6], kv.changed)
+        return CellHead.from_stored(Fence(*rest[:4]), rest[4], rest[5], rest[6], value)
     return None
 
 

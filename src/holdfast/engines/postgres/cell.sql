@@ -63,8 +63,8 @@ BEGIN
     WHERE name = p_name RETURNING * INTO c;
     ours := true;
   END IF;
-  RETURN QUERY
-    SELECT ours AND c.opening = p_opening, c.version, c.token, c.value, '', false, c.turnstile;
+  ours := ours AND c.opening = p_opening;
+  RETURN QUERY SELECT ours, c.version, c.token, CASE WHEN ours THEN c.value END, '', false, c.turnstile;
 END $$;
 
 -- Write the value and the entries, if the caller is the cell's current writer and `p_version` is its current version.

@@ -104,6 +104,8 @@ RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
 local accepted = same or newer()
 if accepted and not same then fence() end
+-- A tombstone with the caller's own stamp looks committed, so no COMMIT follows that would revive the cell.
+if accepted and dropped and at == ARGV[2] and within == ARGV[4] then stamp(version) end
 return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version, op or '', stands and 1 or 0,
   accepted and value()}
 """)

@@ -14,12 +14,15 @@ import sqlite3
 from collections.abc import Sequence
 
 from ...model import CellReply, CellSnapshot, Change, Fence
+from ..common import cell_change
+from ..common.cell_change import CellHead
 
 # A stored record has one main value plus a dictionary. Both go into the same key-value table, where the main
 # value uses this reserved key.
 _VALUE = ""
 _CELL = "SELECT turnstile, token, claim, opening, version, op_id, op_applied FROM cell WHERE name = ?"
 _ENTRY = "SELECT value FROM entry WHERE cell = ? AND key = ?"
+_EXISTS = "SELECT 1 FROM entry WHERE cell = ? AND key = ?"
 
 
 def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
@@ -28,25 +31,11 @@ def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
     ``fence`` identifies the holder by its lock and fencing token. The result says whether the holder was accepted and,
     if so, contains the current value.
     """
-    # If nothing is stored under `name` yet, create an empty record with the caller as its writer.
-    row = db.execute(_CELL, (name,)).fetchone()
-    if row is None:
-        db.execute("INSERT INTO cell VALUES (?, ?, ?, ?, ?, 1, '', '')", (name, *fence))
-        return CellReply(True, 1, fence.token, turnstile=fence.turnstile)
-    current, version = Fence(*row[:4]), row[4]
-    if current.turnstile != fence.turnstile:
-        return CellReply(False, version, current.token, foreign=True, turnstile=current.turnstile)
-    newer = fence.token > current.token or (
-        fence.token == current.token and fence.claim == current.claim and fence.opening > current.opening
-    )
-    if newer:
-        version += 1
-        db.execute(
-            "UPDATE cell SET token = ?, claim = ?, opening = ?, version = ? WHERE name = ?", (*fence[1:], version, name)
-        )
-    if not newer and fence != current:
-        return CellReply(False, version, current.token, turnstile=fence.turnstile)
-    return CellReply(True, version, fence.token, _get(db, name, _VALUE), (), False, fence.turnstile)
+    stored = _head(db, name, with_value=True)
+    reply, head = cell_change.open_cell(stored, fence)
+    if head is not stored:
+        _set_head(db, name, head)
+    return reply
 
 
 def put(
@@ -66,24 +55,15 @@ def put(
     - ``value``: the new value, or None to keep the old one.
     - ``changes``: the updates to the dictionary.
     """
-    row = db.execute(_CELL, (name,)).fetchone()
-    if row is None:
-        return CellReply(False)
-    current, current_version, last_op, last_applied = Fence(*row[:4]), row[4], row[5], row[6]
-    if current == fence and last_op == op_id:
-        return CellReply(
-            True, current_version, fence.token, None, tuple(one == "1" for one in last_applied), False, fence.turnstile
-        )
-    if current != fence or current_version != version:
-        return CellReply(False, current_version, current.token, turnstile=current.turnstile)
-    if value is not None:
-        _set(db, name, _VALUE, value)
-    applied = tuple(_change(db, name, change) for change in changes)
-    db.execute(
-        "UPDATE cell SET version = ?, op_id = ?, op_applied = ? WHERE name = ?",
-        (current_version + 1, op_id, "".join("1" if one else "0" for one in applied), name),
-    )
-    return CellReply(True, current_version + 1, fence.token, None, applied, False, fence.turnstile)
+    existing = {key for key in cell_change.keys_to_look_up(changes) if db.execute(_EXISTS, (name, key)).fetchone()}
+    done = cell_change.put(_head(db, name, with_value=False), existing, fence, version, op_id, value, changes)
+    if done.head is not None:
+        if value is not None:
+            _set(db, name, _VALUE, value)
+        for key, entry in done.entries.items():
+            _set(db, name, key, entry)
+        _set_head(db, name, done.head)
+    return done.reply
 
 
 def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
@@ -91,8 +71,8 @@ def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_val
 
     ``with_value`` says whether to read the value. ``keys`` lists the dictionary keys to read, or is None for all.
     """
-    row = db.execute(_CELL, (name,)).fetchone()
-    if row is None:
+    head = _head(db, name, with_value)
+    if head is None:
         return CellSnapshot()
     if keys is None:
         rows = db.execute("SELECT key, value FROM entry WHERE cell = ? AND key > ''", (name,))
@@ -100,7 +80,7 @@ def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_val
     else:
         found = ((key, _get(db, name, key)) for key in keys if key)
         entries = {key: value for key, value in found if value is not None}
-    return CellSnapshot(_get(db, name, _VALUE) if with_value else None, row[4], row[1], row[2], entries)
+    return cell_change.read(head, entries, None, with_value)
 
 
 def drop(db: sqlite3.Connection, name: str) -> bool:
@@ -109,19 +89,17 @@ def drop(db: sqlite3.Connection, name: str) -> bool:
     return db.execute("DELETE FROM cell WHERE name = ?", (name,)).rowcount > 0
 
 
-def _change(db: sqlite3.Connection, name: str, change: Change) -> bool:
-    """Set, create or delete one key-value entry of the record ``name`` in the SQLite
-    database, as ``change`` specifies.
+def _head(db: sqlite3.Connection, name: str, with_value: bool) -> CellHead | None:
+    row = db.execute(_CELL, (name,)).fetchone()
+    if row is None:
+        return None
+    return CellHead.from_stored(Fence(*row[:4]), row[4], row[5], row[6], _get(db, name, _VALUE) if with_value else None)
 
-    Return False if the entry to delete was missing, or if the entry to create already existed.
-    """
-    if change.value is None:
-        return db.execute("DELETE FROM entry WHERE cell = ? AND key = ?", (name, change.key)).rowcount > 0
-    if change.create:
-        made = db.execute("INSERT OR IGNORE INTO entry VALUES (?, ?, ?)", (name, change.key, change.value))
-        return made.rowcount > 0
-    _set(db, name, change.key, change.value)
-    return True
+
+def _set_head(db: sqlite3.Connection, name: str, head: CellHead) -> None:
+    """Store all of ``head`` but its value."""
+    fields = (name, *head.fence, head.version, *head.stored_put())
+    db.execute("INSERT OR REPLACE INTO cell VALUES (?, ?, ?, ?, ?, ?, ?, ?)", fields)
 
 
 def _get(db: sqlite3.Connection, name: str, key: str) -> bytes | None:
@@ -129,5 +107,8 @@ def _get(db: sqlite3.Connection, name: str, key: str) -> bytes | None:
     return None if row is None else row[0]
 
 
-def _set(db: sqlite3.Connection, name: str, key: str, value: bytes) -> None:
-    db.execute("INSERT OR REPLACE INTO entry VALUES (?, ?, ?)", (name, key, value))
+def _set(db: sqlite3.Connection, name: str, key: str, value: bytes | None) -> None:
+    if value is None:
+        db.execute("DELETE FROM entry WHERE cell = ? AND key = ?", (name, key))
+    else:
+        db.execute("INSERT OR REPLACE INTO entry VALUES (?, ?, ?)", (name, key, value))

@@ -12,11 +12,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from ...contract import LAYOUT
 from ...errors import Misuse, Unavailable, other_layout
 from ...model import CellReply, CellSnapshot, Change, Fence
+from ..common import cell_change
+from ..common.batches import by_size
+from ..common.cell_change import CellHead
 from .queue import node_name, unquote
 from .requests import (
     BadVersionError,
@@ -39,6 +42,9 @@ TRIES = 16
 """The maximum number of attempts for a read or write that keeps conflicting with other clients' writes."""
 
 DELETED_AT_ONCE = 1000
+DELETED_BYTES_AT_ONCE = 900_000
+"""The maximum size of the paths that one transaction deletes. ZooKeeper accepts requests of up to 1 MB."""
+
 VALUE = "v"
 ENTRY = "e!"
 
@@ -48,34 +54,7 @@ and value are counted separately.
 """
 
 
-class CellHeader(NamedTuple):
-    """The metadata of a lock-protected value in ZooKeeper: who may write the value, its version, and
-    details of the last write.
-    """
-
-    fence: Fence
-    version: int
-    op_id: str
-    # One write can set or delete several keys. `applied` has one digit per key of the last write: 1 if the change took
-    # effect, and 0 if not. For example, deleting a key that does not exist gives 0.
-    applied: str
-    # This is ZooKeeper's own version number for the znode that stores the fields above.
-    node_version: int
-
-    def pack(self) -> bytes:
-        """Serialize this metadata as JSON, for storing in a ZooKeeper node."""
-        fields = {"layout": LAYOUT, "fence": self.fence, "version": self.version}
-        return json.dumps({**fields, "op": self.op_id, "applied": self.applied}).encode()
-
-    @property
-    def reply(self) -> CellReply:
-        """Rebuild the result of the last successful write to a value in ZooKeeper, from the
-        metadata that the write saved.
-
-        If that write is retried, its caller gets this same result, and the write is skipped.
-        """
-        applied = tuple(flag == "1" for flag in self.applied)
-        return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
+_CHANGED_MEANWHILE = (BadVersionError, NoNodeError, NodeExistsError, NotEmptyError)
 
 
 class CellOperations:
@@ -96,29 +75,16 @@ class CellOperations:
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             _, found, value = yield [state.sync, GetData(base, None), GetData(f"{base}/{VALUE}", None)]
-            header = self._header(found)
-            if header is None:
-                (reply,) = yield [Create2(base, CellHeader(fence, 1, "", "", 0).pack(), state.target.acl, 0)]
-                if isinstance(reply, NodeExistsError):
-                    continue
-                state.checked(reply)
-                return CellReply(True, 1, fence.token, turnstile=fence.turnstile)
-            stored = header.fence
-            if stored.turnstile != fence.turnstile:
-                return CellReply(False, header.version, stored.token, foreign=True, turnstile=stored.turnstile)
-            newer = fence.token > stored.token or (
-                fence.token == stored.token and fence.claim == stored.claim and fence.opening > stored.opening
-            )
-            if newer:
-                node_version = header.node_version
-                header = CellHeader(fence, header.version + 1, "", "", node_version)
-                (reply,) = yield [SetData(base, header.pack(), node_version)]
-                if isinstance(reply, (BadVersionError, NoNodeError)):
-                    continue
-                state.checked(reply)
-            data = None if isinstance(value, NoNodeError) else state.checked(value)[0]
-            accepted = newer or fence == stored
-            return CellReply(accepted, header.version, header.fence.token, data, (), False, fence.turnstile)
+            stored = self._head(found, self._data(value))
+            reply, head = cell_change.open_cell(stored, fence)
+            if head is stored:
+                return reply
+            if stored is None:
+                (written,) = yield [Create2(base, _pack(head), state.target.acl, 0)]
+            else:
+                (written,) = yield [SetData(base, _pack(head), found[1].version)]
+            if self._is_done(written):
+                return reply
         raise _changed_too_often(cell)
 
     def put(
@@ -135,65 +101,31 @@ class CellOperations:
         - ``changes``: the updates to the entries.
         """
         state, base = self.state, self.state.cell_path(cell)
-        paths = {change.key: f"{base}/{ENTRY}{node_name(change.key)}" for change in changes}
+        value_path = f"{base}/{VALUE}"
+        paths = {change.key: _entry(base, change.key) for change in changes}
+        # Creating and overwriting a node are different requests, so every key is looked up.
+        reads = [Exists(path, None) for path in (value_path, *paths.values())]
         sync: list[Any] = []
         for _ in range(TRIES):
-            reads = [Exists(path, None) for path in (f"{base}/{VALUE}", *paths.values())]
             found, *stats = (yield [*sync, GetData(base, None), *reads])[len(sync) :]
             has_value, *has_entries = (state.checked(stat) is not None for stat in stats)
-            existing = dict(zip(paths, has_entries, strict=True))
-            header = self._header(found)
-            if header is not None and header.fence == fence and header.op_id == op_id:
-                return header.reply
-            if header is None or header.fence != fence or header.version != version:
-                if not sync:
-                    # The mismatch may only mean that this server lags behind ZooKeeper's leader. Make it catch up with
-                    # a `sync` request, and read again before refusing the write.
-                    sync = [state.sync]
-                    continue
-                if header is None:
-                    return CellReply(False)
-                return CellReply(False, header.version, header.fence.token, turnstile=header.fence.turnstile)
-            steps, applied = self._change_entries(changes, paths, existing)
-            if value is not None:
-                path = f"{base}/{VALUE}"
-                steps.append(SetData(path, value, -1) if has_value else Create(path, value, state.target.acl, 0))
-            new = CellHeader(fence, version + 1, op_id, applied, header.node_version)
-            (reply,) = yield [Transaction([SetData(base, new.pack(), header.node_version), *steps])]
-            results = step_results(reply)
-            if any(isinstance(result, (BadVersionError, NoNodeError, NodeExistsError)) for result in results):
-                sync = [state.sync]
-                continue
-            for result in results:
-                state.checked(result)
-            return new.reply
+            existing = {key for key, exists in zip(paths, has_entries, strict=True) if exists}
+            done = cell_change.put(self._head(found), existing, fence, version, op_id, value, changes)
+            if done.head is not None:
+                steps = [SetData(base, _pack(done.head), found[1].version)]
+                for key, entry in done.entries.items():
+                    steps += self._set(paths[key], entry, key in existing)
+                if value is not None:
+                    steps += self._set(value_path, value, has_value)
+                (written,) = yield [Transaction(steps)]
+                if self._is_done(written):
+                    return done.reply
+            elif done.reply.accepted or sync:
+                return done.reply
+            # A refusal or a conflict may only mean that this server lags behind ZooKeeper's leader. Make it catch up
+            # before it is read again.
+            sync = [state.sync]
         raise _changed_too_often(cell)
-
-    def _change_entries(
-        self, changes: Sequence[Change], paths: dict[str, str], existing: dict[str, bool]
-    ) -> tuple[list[Any], str]:
-        """Build the ZooKeeper operations for ``changes``, each of which sets or deletes one key of a stored dictionary.
-
-        ``paths`` maps each key to the path of its znode. ``existing`` says whether each key
-        exists, and is updated in place.
-
-        Return the operations, and a string with one digit per change: 1 if the change has an effect, else 0.
-        """
-        steps: list[Any] = []
-        applied = ""
-        for key, data, create in changes:
-            applies = existing[key] if data is None else not (create and existing[key])
-            applied += "1" if applies else "0"
-            if not applies:
-                continue
-            if data is None:
-                steps.append(Delete(paths[key], -1))
-            elif existing[key]:
-                steps.append(SetData(paths[key], data, -1))
-            else:
-                steps.append(Create(paths[key], data, self.state.target.acl, 0))
-            existing[key] = data is not None
-        return steps, applied
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
         """Return a consistent snapshot of the record named ``cell``, which has one main value and any
@@ -205,65 +137,90 @@ class CellOperations:
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             wanted = keys
+            names: list[str] = []
             if wanted is None:
                 _, children = yield [state.sync, GetChildren(base, None)]
                 if isinstance(children, NoNodeError):
                     return CellSnapshot()
-                names = state.checked(children, wrote=False)
+                names = [name for name in state.checked(children, wrote=False) if name != VALUE]
                 wanted = [unquote(name[len(ENTRY) :]) for name in names if name.startswith(ENTRY)]
-            entries = [GetData(f"{base}/{ENTRY}{node_name(key)}", None) for key in wanted]
+            entries = [GetData(_entry(base, key), None) for key in wanted]
             read_value = (GetData if with_value else Exists)(f"{base}/{VALUE}", None)
             header_request = GetData(base, None)
-            _, before, value, *found = yield [state.sync, header_request, read_value, *entries, header_request]
-            header, after = self._header(before), self._header(found.pop())
-            if header != after:
+            _, before, value, *found, after = yield [state.sync, header_request, read_value, *entries, header_request]
+            head = self._head(before)
+            if head != self._head(after):
                 # The header was read before and after the data. If it differs, another client has written in between
                 # and the replies may be inconsistent, so retry.
                 continue
-            if header is None:
+            if head is None:
                 return CellSnapshot()
+            has_value = not isinstance(value, NoNodeError) and state.checked(value, wrote=False) is not None
             contents = {key: self._data(reply) for key, reply in zip(wanted, found, strict=True)}
-            if keys is None and None in contents.values():
-                continue
+            if keys is None and (None in contents.values() or after[1].numChildren != len(names) + has_value):
+                continue  # entries were deleted or created since they were listed
             existing = {key: data for key, data in contents.items() if data is not None}
-            data = self._data(value) if with_value else None
-            return CellSnapshot(data, header.version, header.fence.token, header.fence.claim, existing)
+            head = head._replace(value=self._data(value) if with_value else None)
+            return cell_change.read(head, existing, None, with_value)
         raise _changed_too_often(cell)
 
     def drop(self, cell: str) -> Operation[bool]:
         """Delete the ZooKeeper nodes of a cell (a stored value with keyed entries), including all its entries.
         Return whether the cell existed.
+
+        A cell that is too large for one transaction is deleted in several, and a read between them sees a part of it.
         """
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             _, children = yield [state.sync, GetChildren(base, None)]
             if isinstance(children, NoNodeError):
                 return False
-            names = state.checked(children, wrote=False)
-            for start in range(0, len(names), DELETED_AT_ONCE):
-                steps = [Delete(f"{base}/{name}", -1) for name in names[start : start + DELETED_AT_ONCE]]
-                yield [Transaction(steps)]
-            # Delete the parent znode `base` last. If this function is interrupted, a later call can then still
-            # find the remaining children.
-            (reply,) = yield [Delete(base, -1)]
-            if isinstance(reply, NoNodeError):
-                return False
-            if not isinstance(reply, NotEmptyError):
-                state.checked(reply)
+            # The cell's own node comes last, so that a drop that was interrupted can be repeated.
+            paths = [*(f"{base}/{name}" for name in state.checked(children, wrote=False)), base]
+            for batch in by_size(paths, lambda path: len(path.encode()), DELETED_AT_ONCE, DELETED_BYTES_AT_ONCE):
+                (deleted,) = yield [Transaction([Delete(path, -1) for path in batch])]
+                if not self._is_done(deleted):
+                    break
+            else:
                 return True
         raise _changed_too_often(cell)
 
-    def _header(self, reply: Any) -> CellHeader | None:
-        if isinstance(reply, NoNodeError):
+    def _set(self, path: str, data: bytes | None, exists: bool) -> list[Any]:
+        """Return the steps of a transaction that give a node this ``data``, or delete it for None."""
+        if data is None:
+            return [Delete(path, -1)] if exists else []
+        return [SetData(path, data, -1) if exists else Create(path, data, self.state.target.acl, 0)]
+
+    def _is_done(self, reply: Any) -> bool:
+        """Return whether a write succeeded, or False if the cell changed since it was read. Other failures raise."""
+        results = step_results(reply)
+        if any(isinstance(result, _CHANGED_MEANWHILE) for result in results):
+            return False
+        for result in results:
+            self.state.checked(result)
+        return True
+
+    def _head(self, reply: Any, value: bytes | None = None) -> CellHead | None:
+        data = self._data(reply)
+        if data is None:
             return None
-        data, stat = self.state.checked(reply, wrote=False)
         fields = json.loads(data)
         if fields["layout"] != LAYOUT:
             raise other_layout("this cell", fields["layout"], LAYOUT)
-        return CellHeader(Fence(*fields["fence"]), fields["version"], fields["op"], fields["applied"], stat.version)
+        return CellHead.from_stored(Fence(*fields["fence"]), fields["version"], fields["op"], fields["applied"], value)
 
     def _data(self, reply: Any) -> bytes | None:
         return None if isinstance(reply, NoNodeError) else self.state.checked(reply, wrote=False)[0]
+
+
+def _entry(base: str, key: str) -> str:
+    return f"{base}/{ENTRY}{node_name(key)}"
+
+
+def _pack(head: CellHead) -> bytes:
+    op_id, applied = head.stored_put()
+    fields = {"layout": LAYOUT, "fence": head.fence, "version": head.version, "op": op_id, "applied": applied}
+    return json.dumps(fields).encode()
 
 
 def _changed_too_often(cell: str) -> Unavailable:

@@ -5,17 +5,33 @@ A cell is a stored value that only a lock's holder may write. Fencing tokens kee
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import string
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
 
-from ...model import CellSnapshot, Change, Fence
+from ...errors import Unavailable
+from ...model import CellReply, CellSnapshot, Change, Fence
 from .seats import Seat
 
 
 def fence(token: int, claim: str = "", opening: int = 1, turnstile: str = "lock:m") -> Fence:
     return Fence(turnstile, token, claim or f"claim {token}", opening)
+
+
+def _written(seat: Seat) -> CellSnapshot:
+    """Write the cell "c" under the second opening of token 5, with the operation id "op". Return what it holds."""
+    version = seat.open("c", fence(5, opening=2)).version
+    assert seat.put("c", fence(5, opening=2), version, "op", b"v", [Change("k", b"1")]).accepted
+    return CellSnapshot(b"v", version + 1, 5, "claim 5", {"k": b"1"})
+
+
+_OUTDATED = (fence(4, opening=9), fence(5), fence(5, "other", 2), fence(5, "other", 3))
+_LATER = (fence(5, opening=3), fence(6))
 
 
 def test_a_new_cell_is_empty_and_keeps_what_is_put(seat: Seat) -> None:
@@ -65,6 +81,49 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 
 
+def test_an_accepted_open_tells_the_value_and_raises_the_version_once(seat: Seat) -> None:
+    version = _written(seat).version
+    assert seat.open("c", fence(5, opening=2)) == CellReply(True, version, 5, b"v", turnstile="lock:m")
+    for later in _LATER:
+        version += 1
+        for _ in range(2):
+            assert seat.open("c", later) == CellReply(True, version, later.token, b"v", turnstile="lock:m")
+        assert seat.read("c") == CellSnapshot(b"v", version, later.token, later.claim, {"k": b"1"})
+
+
+def test_a_refused_open_tells_the_fence_but_not_the_value(seat: Seat) -> None:
+    stored = _written(seat)
+    refusal = CellReply(False, stored.version, 5, turnstile="lock:m")
+    for outdated in _OUTDATED:
+        assert seat.open("c", outdated) == refusal
+    assert seat.open("c", fence(9, turnstile="lock:other")) == refusal._replace(foreign=True)
+    assert seat.read("c") == stored
+
+
+def test_a_refused_put_tells_the_fence_and_changes_nothing(seat: Seat) -> None:
+    stored = _written(seat)
+    others = (*_OUTDATED, *_LATER, fence(5, opening=2, turnstile="lock:other"))
+    tries = [(other, stored.version, op_id) for other in others for op_id in ("op", "new")]
+    tries += [(fence(5, opening=2), stored.version + off, "new") for off in (-1, 1)]
+    for writer, version, op_id in tries:
+        reply = seat.put("c", writer, version, op_id, b"w", [Change("k", None), Change("new", b"")])
+        # A replicated engine may refuse before all nodes have answered. Only a foreign open has to name a turnstile.
+        assert reply._replace(unsure=False, turnstile="") == CellReply(False, stored.version, 5)
+    assert seat.read("c") == stored
+
+
+def test_an_open_forgets_the_last_put_unless_it_is_resent(seat: Seat) -> None:
+    version = _written(seat).version
+    seat.open("c", fence(5, opening=2))
+    resent = seat.put("c", fence(5, opening=2), version - 1, "op", b"v", [Change("k", b"1")])
+    assert resent == CellReply(True, version, 5, applied=(True,), turnstile="lock:m")
+    for later in _LATER:
+        version = seat.open("c", later).version
+        put = seat.put("c", later, version, "op", b"%d" % version)
+        assert put == CellReply(True, version + 1, later.token, turnstile="lock:m")
+        assert seat.read("c").value == b"%d" % version
+
+
 def test_a_put_needs_the_version(seat: Seat) -> None:
     opened = seat.open("c", fence(5))
     put = seat.put("c", fence(5), opened.version, "1", b"1")
@@ -100,6 +159,24 @@ def test_entries_are_created_once_overwritten_and_deleted(seat: Seat) -> None:
     assert dict(seat.read("c", ["a", "b", "nothing"]).entries) == {"b": b"2"}
     assert dict(seat.read("c", []).entries) == {}
     assert seat.read("c").value is None
+
+
+def test_changes_of_one_key_in_one_put_apply_in_order(seat: Seat) -> None:
+    steps = {"set": (b"set", False), "create": (b"", True), "delete": (None, False)}
+    orders = list(itertools.product(steps, repeat=3))
+    expected = {f"old {order}": b"old" for order in orders}
+    version = seat.open("c", fence(5)).version
+    version = seat.put("c", fence(5), version, "1", None, [Change(key, b"old") for key in expected]).version
+    changes = [Change(f"{age} {order}", *steps[step]) for age in ("old", "new") for order in orders for step in order]
+    applied: list[bool] = []
+    for key, value, create in changes:
+        if value is None:
+            applied.append(expected.pop(key, None) is not None)
+        else:
+            applied.append(not create or key not in expected)
+            expected[key] = expected.get(key, value) if create else value
+    assert seat.put("c", fence(5), version, "2", None, changes).applied == tuple(applied)
+    assert seat.read("c").entries == expected
 
 
 def test_entries_are_read_with_the_value_or_without(seat: Seat) -> None:
@@ -153,6 +230,25 @@ def test_many_entries_at_once(seat: Seat) -> None:
     changes = [Change(f"key {number}", str(number).encode(), create=True) for number in range(2_000)]
     assert all(seat.put("c", fence(5), version, "1", None, changes).applied)
     assert len(seat.read("c").entries) == 2_000
+    wanted = [f"key {number}" for number in reversed(range(5_000))]
+    assert seat.read("c", wanted).entries == {change.key: change.value for change in changes}
+
+
+def test_a_read_shows_the_entries_of_the_version_that_it_tells(seats: Callable[..., Seat]) -> None:
+    writer, reader = seats(), seats()
+    first = writer.open("c", fence(5)).version
+
+    def write() -> None:
+        for number in range(20):
+            assert writer.put("c", fence(5), first + number, f"op {number}", None, [Change(f"k{number}", b"")]).accepted
+
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(write)
+        while not writing.done():
+            with contextlib.suppress(Unavailable):  # a read may give up while the cell keeps changing
+                found = reader.read("c")
+                assert len(found.entries) == found.version - first
+        writing.result()
 
 
 def test_a_dropped_cell_is_gone_with_its_fence(seat: Seat) -> None:
@@ -163,6 +259,27 @@ def test_a_dropped_cell_is_gone_with_its_fence(seat: Seat) -> None:
     assert not seat.put("c", fence(5), version + 1, "2", b"w").accepted
     assert seat.read("c") == CellSnapshot()
     assert seat.open("c", fence(1)).accepted
+
+
+def test_a_dropped_cell_can_be_opened_again_with_the_fence_that_it_had(seat: Seat) -> None:
+    _written(seat)
+    seat.call(seat.engine.drop("c"))
+    opened = seat.open("c", fence(5, opening=2))
+    assert (opened.accepted, opened.value) == (True, None)
+    assert seat.put("c", fence(5, opening=2), opened.version, "op", b"again").accepted
+    assert seat.read("c") == CellSnapshot(b"again", opened.version + 1, 5, "claim 5")
+
+
+def test_a_cell_with_long_keys_is_read_and_dropped(seat: Seat) -> None:
+    # Escaped, these keys take more than the megabyte that some servers accept in one request.
+    keys = [f"{number:3}{'%' * 500}" for number in range(min(1_000, seat.engine.capabilities.max_value_bytes // 600))]
+    version = seat.open("c", fence(5)).version
+    for start in range(0, len(keys), 500):
+        changes = [Change(key, b"") for key in keys[start : start + 500]]
+        version = seat.put("c", fence(5), version, f"op {start}", None, changes).version
+    assert seat.read("c", keys).entries == dict.fromkeys(keys, b"")
+    assert seat.call(seat.engine.drop("c"))
+    assert seat.read("c") == CellSnapshot()
 
 
 def test_a_put_without_an_open_is_refused(seat: Seat) -> None:
