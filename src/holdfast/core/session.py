@@ -24,8 +24,6 @@ CLEANUP_S = 5.0
 """How long an interrupted caller waits until its lock is released. After that, the lock is released in the
 background."""
 
-BEHIND_PAUSE_S = 0.02
-
 
 class Session(EngineClient):
     """The state of a connected client: the locks that it holds or waits for, and the loop that renews their leases."""
@@ -105,8 +103,10 @@ class Session(EngineClient):
         Raises `Unavailable` if the engine (the service that stores the locks) does not answer.
         """
         runtime, renewer = self.runtime, self.renewer
-        if renewer.closing or renewer.behind or (self._listens_first and not self.listening):
+        if renewer.closing or (self._listens_first and not self.listening):
             await self._prepare(give_up_at)
+        if not renewer.enters.try_take(claim_state):
+            give_up_at = await self._wait_to_enter(claim_state, give_up_at)
         if claim_state.first_sent is None:
             if claim_state.token and not claim_state.unknown:
                 # Our earlier place in the lock's queue expired, so we are joining again. Use a new id: another client
@@ -121,6 +121,7 @@ class Session(EngineClient):
         # A notification about this lock request may arrive before the reply to it, so register the
         # request before sending it.
         self.claim_states[claim.id] = claim_state
+        answered = False
         try:
             request = self.engine.enter(claim_state.turnstile, claim, nowait)
             # The next lines are a copy of `self.retry()`. Not calling that method saves time in the common case that
@@ -132,12 +133,15 @@ class Session(EngineClient):
             except (OutcomeUnknown, Unavailable) as error:
                 attempt = partial(runtime.call, request)
                 status = await self.try_again(request.op, attempt, started, give_up_at, claim_state, error)
+            answered = True
         except HoldfastError:
             if not claim_state.unknown and claim_state.deadline == NEVER_S:
                 # The request to acquire the lock certainly had no effect on the server. Mark it as never sent, so that
                 # no release is sent for it.
                 claim_state.first_sent = None
             raise
+        finally:
+            renewer.enters.give_back(claim_state, answered)
         if status.state is State.ADMITTED and not status.wanted and not renewer.closing:
             # The lock was granted at once. For speed, record that here instead of calling the
             # general handler `_entered`.
@@ -149,23 +153,24 @@ class Session(EngineClient):
         return await self._entered(claim_state, sent, status, nowait, give_up_at)
 
     async def _prepare(self, give_up_at: float) -> None:
-        """Wait until this client is ready to request a lock.
-
-        The client is ready once it has no overdue lease renewals, and has subscribed to any server
-        notifications that it needs.
-        """
-        # Raises `Misuse` if the client is closed. Raises `Unavailable` if lease renewals are still overdue after
-        # `patience_s` seconds, or at the deadline `give_up_at` if that is sooner.
+        """Subscribe to signals if the engine needs that before a claim enters. Raises `Misuse` if closed."""
         self.refuse_closed()
-        if self.renewer.behind:
-            behind_until = min(self.runtime.now() + self.patience_s, give_up_at)
-            while self.renewer.behind:
-                if self.runtime.now() >= behind_until:
-                    raise Unavailable(self.renewer.behind_message())
-                await self.runtime.sleep(BEHIND_PAUSE_S)
-                self.refuse_closed()
         if self._listens_first and not self.listening:
             await self.listen(give_up_at)
+
+    async def _wait_to_enter(self, key: object, give_up_at: float) -> float:
+        """Wait for a turn to enter, and return until when the request may be retried.
+
+        Raises `Unavailable` if no turn comes because renewals are late.
+        """
+        has_turn = await self.renewer.enters.take(key, give_up_at)
+        self.refuse_closed()
+        if has_turn:
+            return give_up_at
+        if self.renewer.behind:
+            raise Unavailable(self.renewer.behind_message())
+        # The engine answers nobody. One attempt either succeeds or tells the caller why.
+        return self.runtime.now()
 
     async def _entered(
         self, claim_state: ClaimState, sent: float, status: ClaimStatus, nowait: bool, give_up_at: float
@@ -193,6 +198,9 @@ class Session(EngineClient):
         After an error, some of the requests may have reached the server. The caller must then withdraw all of them.
         """
         await self._prepare(NEVER_S)
+        if self.renewer.behind:
+            await self._wait_to_enter(turn := object(), NEVER_S)
+            self.renewer.enters.give_back(turn, answered=False)
         sent = self.runtime.now()
         for claim_state in claim_states:
             claim_state.first_sent = sent
@@ -211,6 +219,11 @@ class Session(EngineClient):
     async def renew_one(self, claim_state: ClaimState, give_up_at: float = NEVER_S) -> ClaimStatus:
         """Renew one lease, and return its status. Raises `Unavailable` if the server does not answer."""
         # The returned status is GONE if the server no longer has this client as a holder or waiter of the lock.
+        if claim_state.admitted:
+            return await self._renew_now(claim_state, give_up_at)
+        return await self.renewer.follow_ups.run(claim_state, give_up_at, partial(self._renew_now, claim_state))
+
+    async def _renew_now(self, claim_state: ClaimState, give_up_at: float) -> ClaimStatus:
         self.refuse_closed()
         sent = self.runtime.now()
         (request,) = self.engine.renew([(claim_state.turnstile, claim_state.claim)])
@@ -241,6 +254,8 @@ class Session(EngineClient):
         This is called once the acquiring thread or task has learned that the lock was granted.
         """
         claim_state.admitted = True
+        if claim_state.under_way:
+            self.renewer.promote(claim_state)
         claim_state.check_at = NEVER_S
         if not claim_state.renews:
             claim_state.due = NEVER_S
@@ -377,7 +392,11 @@ class Session(EngineClient):
         self.renewer.release_later(claim_state, self.runtime.now() + CLEANUP_S)
         request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
         try:
-            await self.call(request, give_up_at, claim_state)
+            if claim_state.admitted:
+                await self.call(request, give_up_at, claim_state)
+            else:
+                leave = partial(self.call, request, tracker=claim_state)
+                await self.renewer.follow_ups.run(claim_state, give_up_at, leave)
         except BaseException as error:
             self.renewer.release_later(claim_state, self.runtime.now())
             if not isinstance(error, HoldfastError):

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 THREADS = 32
 """The maximum number of concurrent requests to the engine. Each request blocks one worker thread. These threads do not
-count towards trio's default thread limit.
+count towards trio's default thread limit. Batches have as many again, so that a renewal never waits for other calls.
 """
 
 log = get_logger("holdfast.trio")
@@ -101,6 +101,7 @@ class TrioRuntime:
         self.now = now
         self._run = trio.lowlevel.current_trio_token()
         self._threads = trio.CapacityLimiter(THREADS)
+        self._batch_threads = trio.CapacityLimiter(THREADS)
         self._background: set[trio.CancelScope] = set()
         self._local_values: weakref.WeakKeyDictionary[trio.lowlevel.Task, dict[Any, Any]] = weakref.WeakKeyDictionary()
         self._closed = trio.Event()
@@ -118,11 +119,12 @@ class TrioRuntime:
     async def sleep(self, delay_s: float) -> None:
         await trio.sleep(max(0.0, delay_s))
 
-    async def _in_thread(self, function: Callable[..., T], *args: Any) -> T:
+    async def _in_thread(self, function: Callable[..., T], *args: Any, is_batch: bool = False) -> T:
         with trio.CancelScope(shield=True):
             # Shield the call from cancellation, because it may be releasing a lock, which must happen even
             # if the task was cancelled.
-            return await trio.to_thread.run_sync(function, *args, limiter=self._threads)
+            threads = self._batch_threads if is_batch else self._threads
+            return await trio.to_thread.run_sync(function, *args, limiter=threads)
         raise AssertionError(
             "unreachable: this cancel scope is never cancelled, so it cannot have swallowed an exception"
         )
@@ -131,7 +133,7 @@ class TrioRuntime:
         return await self._in_thread(self.link.call, request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        return await self._in_thread(self.link.call_many, requests, timeout_s)
+        return await self._in_thread(self.link.call_many, requests, timeout_s, is_batch=True)
 
     def mailbox(self) -> TrioMailbox:
         return TrioMailbox(self._run)

@@ -17,9 +17,11 @@ from ...messages import get_logger
 from ...model import NEVER_S, Signal, State
 from ...runtime import Runtime
 from ..claim_state import ClaimState
+from .due import DueRenewals
 from .helper import RenewalHelper
 from .log_lines import some_of
-from .queue import LEAST_CALL_S, RenewalCall, RenewalQueue
+from .pacer import Pacer
+from .queue import LEAST_CALL_S, RenewalCall
 from .registry import ClaimRegistry
 from .releases import CLOSE_S, pause_s
 from .schedule import AT_ONCE, RenewalSchedule
@@ -41,7 +43,10 @@ class Renewer(ClaimRegistry):
         self._orphans: deque[tuple[ClaimState | None, Callable[[], object] | None]] = deque()
         self._started = itertools.count()
         self._schedule = RenewalSchedule()
-        self._renewals: RenewalQueue[ClaimState] = RenewalQueue(patience_s)
+        self._renewals = DueRenewals(patience_s)
+        self.enters = Pacer(runtime, patience_s)
+        # The later requests of waiters, to check a claim or to leave, do not queue behind newcomers.
+        self.follow_ups = Pacer(runtime, patience_s)
         self._warn_behind_at = 0.0
 
     # The following methods make up the background loop that renews and releases leases.
@@ -130,7 +135,12 @@ class Renewer(ClaimRegistry):
             self.release_unused(claim_state)
         elif claim_state.is_due(now):
             claim_state.under_way = "renewal"
-            self._renewals.add(claim_state, claim_state.deadline)
+            self._renewals.add(claim_state)
+
+    def promote(self, claim_state: ClaimState) -> None:
+        """Renew a claim as a holder's from now on, although it became due while it waited."""
+        self._renewals.promote(claim_state)
+        self.wake()
 
     async def _run_beside(self, protocol: Coroutine[Any, Any, None], name: str) -> None:
         """Run ``protocol``, a coroutine, in a new background thread or task called ``name``.
@@ -227,12 +237,13 @@ class Renewer(ClaimRegistry):
         """Check whether this client has fallen behind in renewing its leases, and store the result in ``self.behind``.
         If it has, log a warning. A client that is behind must not acquire more locks.
         """
-        first, now = self._renewals.first, self.runtime.now()
-        behind = first is not None and first.deadline - now < first.claim.ttl_s / 3
+        now = self.runtime.now()
+        behind = self._renewals.is_behind(now)
         if behind and now >= self._warn_behind_at:
             log.warning("%s", self.behind_message())
             self._warn_behind_at = now + BEHIND_WARNING_EVERY_S
         self.behind = behind
+        self.enters.hold_back(behind)
 
     def behind_message(self) -> str:
         """Return the error message saying that this client is late in renewing its leases, and so
@@ -294,6 +305,7 @@ class Renewer(ClaimRegistry):
         """Release all leases of the client, and stop the background loop that renews them."""
         self.closing = True
         self._mailbox.post(Signal(model.NUDGE))
+        self.enters.close()
         claims = iter(list(self.claim_states.values()))
         try:
             while self._end_some(claims):

@@ -20,6 +20,9 @@ T = TypeVar("T")
 
 THREADS = 4
 
+CALLS_IN_A_ROW = 32
+"""After this many calls on the event loop, further ones wait for its next iteration, so that the renewer can run."""
+
 
 class LongOperation(Generic[T]):
     """A wrapper that marks an SQLite transaction as possibly slow, so that it is not run directly on an event loop."""
@@ -85,6 +88,7 @@ class AsyncSqliteLink:
         self._process = process
         self.inbox = process.inbox
         self._threads = ThreadPoolExecutor(THREADS, "holdfast-sqlite")
+        self._calls_left = CALLS_IN_A_ROW
 
     @property
     def lifeline(self) -> int | None:
@@ -92,6 +96,10 @@ class AsyncSqliteLink:
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         if self._process.is_open and not isinstance(request.body, LongOperation):
+            if self._calls_left <= 0:
+                await asyncio.sleep(0)
+                self._calls_left = CALLS_IN_A_ROW
+            self._calls_left -= 1
             try:
                 return self._process.call(request, 0.0, wait=False)
             except FileBusy:
@@ -112,6 +120,8 @@ class AsyncSqliteLink:
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         listener = self._process.listener
+        if listener.is_bound:
+            return False
         signal_socket = await self._in_thread(self._process.opened, timeout_s)
         receiver = listener.bind(signal_socket, deliver, resync)
         if receiver is None:

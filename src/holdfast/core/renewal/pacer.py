@@ -1,0 +1,139 @@
+"""Limits the requests that a client's waiters have in flight, so that a crowd of them cannot delay a renewal.
+
+Without a limit, thousands of tasks that acquire at once put all their requests ahead of the next renewal: on the event
+loop, on a shared connection, and in the engine, where they also delay the renewals of other clients.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from ... import model
+from ...model import NEVER_S, Signal
+from ...runtime import Mailbox, Runtime
+
+T = TypeVar("T")
+
+AT_ONCE = 64
+"""The most requests that have a turn at the same time."""
+
+TURN_S = 1.0
+"""A turn lapses after this many seconds, so that requests that hang on one node do not hold up those to the others."""
+
+
+@dataclass(eq=False, slots=True)
+class _Ticket:
+    key: object
+    mailbox: Mailbox
+    is_void: bool = False
+
+
+class Pacer:
+    """Gives turns to `AT_ONCE` requests at a time, in the order of their arrival.
+
+    A caller waits for its turn for as long as the engine answers the others, even past its own timeout: its request
+    would have waited behind theirs anyway.
+    """
+
+    # Threads share this object without a mutex, which a signal handler could not take. A race can give out a turn too
+    # many, and an interrupt can keep one from being given back. Such a turn lapses.
+
+    def __init__(self, runtime: Runtime, patience_s: float) -> None:
+        self._runtime = runtime
+        self._patience_s = patience_s
+        self._turns: dict[object, float] = {}  # when each turn began
+        self._waiting: deque[_Ticket] = deque()
+        self._answered_at = -NEVER_S
+        self._is_held_back = False
+        self._is_closed = False
+
+    def try_take(self, key: object) -> bool:
+        """Take a turn under ``key`` if one is free and nobody waits."""
+        if self._waiting or self._is_held_back or len(self._turns) >= AT_ONCE:
+            return False
+        self._turns[key] = self._runtime.now()
+        return True
+
+    async def take(self, key: object, give_up_at: float) -> bool:
+        """Wait for a turn under ``key``.
+
+        Return False without one if the pacer is closed, or if no request is answered any more and the client's patience
+        or the time until ``give_up_at`` has run out.
+        """
+        runtime = self._runtime
+        arrived = runtime.now()
+        ticket = _Ticket(key, runtime.mailbox())
+        has_turn = False
+        try:
+            self._waiting.append(ticket)
+            while not self._is_closed:
+                now = runtime.now()
+                self._end_old_turns(now)
+                self._serve()
+                if key in self._turns:
+                    has_turn = True
+                    break
+                silent_since = max(arrived, self._answered_at)
+                limit = give_up_at if self._is_held_back else max(give_up_at, silent_since + TURN_S)
+                limit = min(limit, silent_since + self._patience_s)
+                if now >= limit:
+                    break
+                # The pauses double, so that thousands of callers do not keep the event loop busy with their timers.
+                if await runtime.wait_signal(ticket.mailbox, min(limit, now + max(TURN_S, now - arrived))):
+                    has_turn = not self._is_closed
+                    break
+        finally:
+            if not has_turn:
+                ticket.is_void = True
+                self.give_back(key, answered=False)
+        return has_turn
+
+    def give_back(self, key: object, answered: bool) -> None:
+        """End the turn under ``key``, if there is one. ``answered`` says whether the engine answered the request."""
+        self._turns.pop(key, None)
+        if self._waiting:
+            if answered:
+                self._answered_at = self._runtime.now()
+            self._serve()
+
+    async def run(self, key: object, give_up_at: float, call: Callable[[float], Awaitable[T]]) -> T:
+        """Return the result of ``call(give_up_at)``, made in a turn. If no turn comes, the call has one attempt."""
+        answered = False
+        try:
+            if not self.try_take(key) and not await self.take(key, give_up_at):
+                give_up_at = self._runtime.now()
+            result = await call(give_up_at)
+            answered = True
+            return result
+        finally:
+            self.give_back(key, answered)
+
+    def hold_back(self, is_held_back: bool) -> None:
+        """Stop giving out turns, or begin again."""
+        self._is_held_back = is_held_back
+        self._serve()
+
+    def close(self) -> None:
+        """End all waits for a turn."""
+        self._is_closed = True
+        for ticket in list(self._waiting):
+            ticket.mailbox.post(Signal(model.NUDGE))
+
+    def _end_old_turns(self, now: float) -> None:
+        for key, since in self._turns.copy().items():
+            if now < since + TURN_S:
+                return
+            self._turns.pop(key, None)
+
+    def _serve(self) -> None:
+        while self._waiting and not self._is_held_back and len(self._turns) < AT_ONCE:
+            try:
+                ticket = self._waiting.popleft()
+            except IndexError:  # another thread has served the last one
+                return
+            if not ticket.is_void:
+                self._turns[ticket.key] = self._runtime.now()
+                ticket.mailbox.post(Signal(model.NUDGE))

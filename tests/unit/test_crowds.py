@@ -1,0 +1,321 @@
+"""A crowd of waiters costs no holder its renewal."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import selectors
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import holdfast
+from holdfast import Misuse, Unavailable, aio
+from holdfast.contract import Request
+from holdfast.core.claim_state import ClaimState
+from holdfast.core.renewal import pacer, queue
+from holdfast.core.renewal.due import DueRenewals
+from holdfast.core.session import Session
+from holdfast.engines.memory import MemoryEngine
+from holdfast.errors import OutcomeUnknown
+from holdfast.lab.servers import eventually
+from holdfast.model import Claim, Turnstile
+from holdfast.runtimes import trio_tasks
+from holdfast.runtimes.asyncio_tasks import AsyncioRuntime
+from holdfast.runtimes.threads import ThreadMailbox
+
+CROWD = 500
+COST_S = 0.01
+TTL_S = 3.0
+"""The requests of the whole crowd take longer than this."""
+
+PATIENCE_S = 4.0
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """An event loop that moves its clock forward instead of sleeping."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        loop = self
+
+        class Selector(selectors.DefaultSelector):
+            def select(self, timeout: float | None = None) -> Any:
+                assert timeout is not None, "all tasks wait for ever"
+                loop.now += max(timeout, 1e-6)
+                return super().select(0)
+
+        super().__init__(Selector())
+
+    def time(self) -> float:
+        return self.now
+
+
+class SlowServer:
+    """An engine that serves one request at a time."""
+
+    def __init__(self, loop: VirtualLoop) -> None:
+        self.engine = MemoryEngine(loop.time, lambda: loop.now * 1e6)
+        self.hangs = 0  # how many of the next requests are never answered
+        self._loop = loop
+        self._free_at = 0.0
+
+    def connect(self) -> aio.Client:
+        server, link = self, self.engine.async_link()
+        call, call_many = link.call, link.call_many
+
+        async def slow_call(request: Request[Any], timeout_s: float) -> Any:
+            await self._serve(timeout_s)
+            return await call(request, timeout_s)
+
+        async def slow_call_many(requests: Sequence[Request[Any]], timeout_s: float) -> Any:
+            try:
+                await self._serve(timeout_s)
+            except OutcomeUnknown as error:
+                return [error] * len(requests)
+            return await call_many(requests, timeout_s)
+
+        link.call, link.call_many = slow_call, slow_call_many
+
+        class Client(aio.Client):
+            def _new_session(self) -> Session:
+                return Session(server.engine, AsyncioRuntime(link, server._loop.time), patience_s=PATIENCE_S, owner="")
+
+        return Client(self.engine)
+
+    async def _serve(self, timeout_s: float) -> None:
+        if self.hangs:
+            self.hangs -= 1
+            wait_s = 2 * timeout_s
+        else:
+            self._free_at = max(self._free_at, self._loop.now) + COST_S
+            wait_s = self._free_at - self._loop.now
+        await asyncio.sleep(min(wait_s, timeout_s))
+        if wait_s > timeout_s:
+            raise OutcomeUnknown("no reply")
+
+
+def run(scenario: Callable[[SlowServer, aio.Client], Awaitable[None]]) -> None:
+    async def main() -> None:
+        server = SlowServer(loop)
+        async with server.connect() as client:
+            await scenario(server, client)
+
+    loop = VirtualLoop()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(main())
+
+
+async def gather_crowd(client: aio.Client, size: int) -> list[asyncio.Task[aio.Lease]]:
+    """Start tasks that wait for the lock "x" all at once, and return when all are in its queue."""
+    waits = [asyncio.create_task(client.lock("x", ttl_s=600).acquire()) for _ in range(size)]
+    while sum(one.token > 0 and not one.admitted for one in client.session.claim_states.values()) < size:
+        assert not any(wait.done() for wait in waits)
+        await asyncio.sleep(0.5)
+    return waits
+
+
+# -- the requests of waiters
+
+
+@pytest.mark.parametrize("holder", ["same client", "other client"])
+def test_a_crowd_that_comes_checks_and_leaves_at_once_does_not_flood_the_engine(holder: str) -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        async with server.connect() as other:
+            lease = await (client if holder == "same client" else other).lock("x", ttl_s=TTL_S).acquire()
+            waits = await gather_crowd(client, CROWD)
+            assert lease.state == "HELD"
+            session = client.session
+            await asyncio.gather(*(session.renew_one(one) for one in session.claim_states.values() if not one.admitted))
+            assert lease.state == "HELD"
+            for wait in waits:
+                wait.cancel()
+            await asyncio.wait(waits)
+            await asyncio.sleep(TTL_S)
+            assert lease.state == "HELD"
+            await lease.release()
+
+    run(scenario)
+
+
+def test_a_crowd_on_sqlite_leaves_room_for_other_tasks_although_its_calls_never_suspend(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with aio.connect(f"sqlite:///{tmp_path}/locks.db") as client, client.lock("x", ttl_s=3600):
+            tries = [asyncio.create_task(client.lock("x").try_acquire()) for _ in range(CROWD)]
+            done = [0]
+            while done[-1] < CROWD:
+                await asyncio.sleep(0)
+                done.append(sum(one.done() for one in tries))
+            assert max(after - before for before, after in itertools.pairwise(done)) <= 2 * pacer.AT_ONCE
+
+    asyncio.run(main())
+
+
+def test_a_crowd_waits_past_its_patience_while_the_engine_answers() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        leases = await asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(CROWD)))
+        assert asyncio.get_running_loop().time() > PATIENCE_S
+        assert [lease.token for lease in leases] == sorted(lease.token for lease in leases)
+        assert leases[-1].remaining_s > 593, "its TTL does not count the wait for a turn"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("timeout_s", "fails_after_s"), [(None, PATIENCE_S), (1.5, 1.5)])
+def test_the_last_of_a_crowd_is_told_in_time_that_the_engine_is_silent(
+    timeout_s: float | None, fails_after_s: float
+) -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        server.hangs = 100 * CROWD
+        waits = [asyncio.create_task(client.lock(str(number)).acquire(timeout_s=timeout_s)) for number in range(CROWD)]
+        with pytest.raises(Unavailable, match="no reply"):
+            await waits[-1]
+        assert fails_after_s <= asyncio.get_running_loop().time() < fails_after_s + 2.0
+        server.hangs = 0
+        await asyncio.gather(*waits, return_exceptions=True)
+
+    run(scenario)
+
+
+def test_requests_that_hang_hold_up_the_others_only_for_a_turn() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        server.hangs = pacer.AT_ONCE
+        waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(pacer.AT_ONCE + 1)]
+        await waits[-1]
+        assert asyncio.get_running_loop().time() == pytest.approx(pacer.TURN_S, abs=0.1)
+        await asyncio.gather(*waits)
+
+    run(scenario)
+
+
+def test_a_wait_for_a_turn_ends_when_it_is_cancelled_or_the_client_is_closed() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        client.session.renewer.enters.hold_back(True)
+        waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(2 * pacer.AT_ONCE)]
+        await asyncio.sleep(0.1)
+        client.session.renewer.enters.hold_back(False)
+        for wait in waits[:-1]:  # half of them have a turn, but do not know yet
+            wait.cancel()
+        await waits[-1]
+        client.session.renewer.enters.hold_back(True)
+        last = asyncio.create_task(client.lock("last").acquire())
+        await asyncio.sleep(0)
+        await client.aclose()
+        with pytest.raises(Misuse, match="closed"):
+            await last
+        assert asyncio.get_running_loop().time() < pacer.TURN_S
+
+    run(scenario)
+
+
+def test_threads_take_turns_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pacer, "AT_ONCE", 3)
+    monkeypatch.setattr(pacer, "TURN_S", 3600.0)
+    with holdfast.connect("memory://", patience_s=3600) as hf, ThreadPoolExecutor(10) as pool:
+        link, answers, sent = hf.session.runtime.link, threading.Event(), []
+        call = link.call
+
+        def slow_call(request: Request[Any], timeout_s: float) -> Any:
+            sent.append(request)
+            answers.wait()
+            return call(request, timeout_s)
+
+        link.call = slow_call
+        waits = [pool.submit(hf.lock(str(number)).acquire) for number in range(10)]
+        try:
+            eventually(lambda: (len(sent), len(hf.session.renewer.enters._waiting)) == (3, 7))
+        finally:
+            answers.set()
+        for wait in waits:
+            wait.result().release()
+
+
+def test_a_renewal_on_trio_does_not_wait_for_the_threads_of_other_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(trio_tasks, "THREADS", 1)
+    link, called, renewed = MemoryEngine().blocking_link(), threading.Event(), threading.Event()
+    link.call = lambda request, timeout_s: called.set() or renewed.wait(60)
+    link.call_many = lambda requests, timeout_s: renewed.set()
+
+    async def main() -> None:
+        runtime = trio_tasks.TrioRuntime(link)
+
+        async def call() -> None:
+            assert await runtime.call(None, 1.0)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(call)
+            await trio.to_thread.run_sync(called.wait)
+            await runtime.call_many([], 1.0)
+        await runtime.close()
+
+    trio.run(main)
+
+
+# -- the renewals of waiters
+
+
+def due_claims(due: DueRenewals, count: int, deadline: float, *, admitted: bool) -> list[ClaimState]:
+    """Add claims with a TTL of 15 s."""
+    claim_states = [
+        ClaimState(Turnstile("lock", "x", 1), Claim("id", 1, 15.0), ThreadMailbox(), renews=True, max_hold_s=None)
+        for _ in range(count)
+    ]
+    for claim_state in claim_states:
+        claim_state.deadline, claim_state.admitted = deadline, admitted
+        due.add(claim_state)
+    return claim_states
+
+
+def calls_of(due: DueRenewals, now: float) -> list[queue.RenewalCall[ClaimState]]:
+    return list(iter(lambda: due.next_call(now), None))
+
+
+def test_a_holder_is_renewed_first_and_alone_however_many_waiters_are_more_urgent() -> None:
+    due = DueRenewals(patience_s=5.0)
+    due_claims(due, 2 * queue.UNANSWERED, 9.0, admitted=False)
+    first = due_claims(due, 1, 10.0, admitted=True)
+    assert calls_of(due, 0.0)[0].claims == first
+    second = due_claims(due, 1, 10.0, admitted=True)
+    assert [call.claims for call in calls_of(due, 0.0)] == [second], "although the waiters' calls are unanswered"
+
+
+def test_waiters_stand_back_only_while_a_holder_is_late() -> None:
+    due = DueRenewals(patience_s=1.0)
+    due_claims(due, queue.UNANSWERED + 1, 10.0, admitted=True)
+    early = due_claims(due, 1, 10.0, admitted=False)
+    calls = calls_of(due, 0.0)
+    assert calls[-1].claims == early
+    late = due_claims(due, 1, 10.0, admitted=False)
+    assert calls_of(due, 3.0) == []
+    due.over(calls[0], 3.0, answered=True)
+    assert calls_of(due, 3.0)[-1].claims == late
+
+
+def test_a_waiter_that_gets_its_lock_is_not_renewed_behind_the_other_waiters(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue, "AT_ONCE", 1)
+    monkeypatch.setattr(queue, "UNANSWERED", 1)
+
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        first = await client.lock("x", ttl_s=600).acquire()
+        second = await client.lock("y", ttl_s=600).acquire()
+        waits = await gather_crowd(client, CROWD)
+        follower = asyncio.create_task(client.lock("y", ttl_s=601).acquire())
+        await asyncio.sleep(1.0)
+        client.session.resync()  # all waiters are due, the follower last
+        await asyncio.sleep(0.1)
+        await second.release()
+        lease = await follower
+        left_s = lease.remaining_s
+        await asyncio.sleep(0.1)
+        assert lease.remaining_s > left_s
+        for wait in waits:
+            wait.cancel()
+        await asyncio.wait(waits)
+        await first.release()
+
+    run(scenario)
