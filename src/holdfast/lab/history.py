@@ -30,6 +30,17 @@ An operation on a stored value is a ``call`` event, followed by one of these:
 * ``unknown``: it may have taken effect. This includes a write that raised `StaleToken` with ``maybe_written``. A call
   also counts as unknown if its process died before recording an outcome.
 
+These events let `checkers.agreement` compare what processes believe with what the engine has:
+
+* ``seen``: the queue of ``key``, as an observer read it. ``claims`` lists it in order: objects with ``id`` and
+  ``admitted``, and optionally ``who``, ``token`` and ``weight``.
+* ``believes``: all claims that the process ``who`` takes for alive. ``claims`` lists objects with ``key``, ``id`` and
+  ``admitted``, and optionally ``token``.
+* ``joined``, ``parted``: the process has joined the group ``key``, or is about to leave it.
+* ``ended``: an acquire call that began at ``since`` returned a lease that had ended. ``until`` is the lease's deadline,
+  and ``claim`` is as for ``own``.
+* ``stalled``: the process may not have run from ``at`` to ``until``.
+
 The remaining events describe the test itself:
 
 * ``start``: the test's settings. ``capacity`` is the number of permits, 1 by default. It can be one number for all
@@ -51,7 +62,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from ..clock import now
 from ..errors import HoldfastError
@@ -78,6 +89,12 @@ KINDS: dict[str, dict[str, tuple[type, ...]]] = {
     "refused": {"id": NAME},
     "failed": {"id": NAME},
     "unknown": {"id": NAME},
+    "seen": {"key": NAME, "claims": (list,)},
+    "believes": {"who": (str,), "claims": (list,)},
+    "joined": {"who": (str,), "key": NAME},
+    "parted": {"who": (str,), "key": NAME},
+    "ended": {"who": (str,), "key": NAME, "since": NUMBER, "until": NUMBER},
+    "stalled": {"who": (str,), "until": NUMBER},
     "killed": {"who": (str,)},
     "paused": {"who": (str,)},
     "resumed": {"who": (str,)},
@@ -97,6 +114,8 @@ OPTIONAL: dict[str, tuple[type, ...]] = {
     "version": (int,),
     "why": (str,),
     "until": NUMBER,
+    "agree_s": NUMBER,
+    "wake_s": NUMBER,
 }
 """Maps each optional field of a test's recorded events to its allowed Python types. A field whose value is
 ``None`` is treated as absent.
@@ -106,6 +125,12 @@ FINALS: dict[Any, tuple[type, ...]] = {"claims": (list,), "set": (list,), "count
 """The allowed Python types for each kind of final state that a test records at its end. The kinds are a lock's queue
 ("claims"), a set and a counter.
 """
+
+CLAIMS: dict[str, dict[str, tuple[type, ...]]] = {
+    "seen": {"id": NAME, "admitted": (bool,)},
+    "believes": {"key": NAME, "id": NAME, "admitted": (bool,)},
+}
+"""The required fields of each object in ``claims``, for the kinds of event that list claims."""
 
 OUTCOMES = ("done", "refused", "failed", "unknown")
 """The ways in which a test's recorded read or write can end. "refused" means that another lock holder had the right to
@@ -281,19 +306,14 @@ def check(event: Event) -> None:
     kind = KINDS.get(what) if isinstance(what, str) else None
     if kind is None:
         raise ValueError(f"the field 'what' of a recorded event must be one of {', '.join(KINDS)}, not {what!r}")
-    for name, types in kind.items():
-        if name not in event:
-            raise ValueError(f"an event of kind {what!r} must have the field {name!r}")
-        if types is not ANY and type(event[name]) not in types:
-            raise ValueError(
-                f"the field {name!r} of an event of kind {what!r} must be {_names(types)}, not {event[name]!r}"
-            )
-    for name, types in OPTIONAL.items():
-        value = event.get(name)
-        if value is not None and type(value) not in types:
-            raise ValueError(f"{name!r} must be {_names(types)}, not {value!r}")
+    _check_fields(event, kind, f"an event of kind {what!r}")
     if what == "start":
         _check_start(event)
+    elif what in CLAIMS:
+        for claim in event["claims"]:
+            if type(claim) is not dict:
+                raise ValueError(f"each claim in an event of kind {what!r} must be a JSON object, not {claim!r}")
+            _check_fields(cast(Event, claim), CLAIMS[what], f"a claim in an event of kind {what!r}")
     elif what == "final":
         types = FINALS.get(event.get("of"), ANY)
         if types is not ANY and type(event["value"]) not in types:
@@ -301,6 +321,18 @@ def check(event: Event) -> None:
                 f"the test's history has an invalid 'final' event with of={event['of']}: its 'value' must be "
                 f"{_names(types)}, not {event['value']!r}"
             )
+
+
+def _check_fields(fields: Event, required: Mapping[str, tuple[type, ...]], of: str) -> None:
+    for name, types in required.items():
+        if name not in fields:
+            raise ValueError(f"{of} must have the field {name!r}")
+        if types is not ANY and type(fields[name]) not in types:
+            raise ValueError(f"the field {name!r} of {of} must be {_names(types)}, not {fields[name]!r}")
+    for name, types in OPTIONAL.items():
+        value = fields.get(name)
+        if value is not None and type(value) not in types:
+            raise ValueError(f"{name!r} must be {_names(types)}, not {value!r}")
 
 
 def _check_start(start: Event) -> None:
@@ -316,7 +348,11 @@ def _check_start(start: Event) -> None:
             "'capacity' must be a whole number above 0, or a JSON object that maps each lock's key to such a "
             f"number, not {capacity!r}"
         )
+    bounds: Any = start.get("agree_s_of", {})
+    if type(bounds) is not dict or not all(type(one) in NUMBER for one in cast(Event, bounds).values()):
+        raise ValueError(f"'agree_s_of' must be a JSON object that maps keys to numbers of seconds, not {bounds!r}")
 
 
 def _names(types: tuple[type, ...]) -> str:
-    return " or ".join({str: "text", int: "a whole number", float: "a number", list: "a list"}[one] for one in types)
+    names = {str: "text", int: "a whole number", float: "a number", list: "a list", bool: "true or false"}
+    return " or ".join(names[one] for one in types)

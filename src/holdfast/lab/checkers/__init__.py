@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from .. import history
 from ..history import Event, History
-from . import admission, fairness, linearizable, orphans, owners, progress, tokens, wellformed, writes
+from . import admission, agreement, fairness, linearizable, orphans, owners, progress, tokens, wellformed, writes
 from .verdict import Verdict, Violation
 
 __all__ = ["CHECKERS", "Checker", "Verdict", "Violation", "check", "check_file"]
@@ -26,6 +26,7 @@ CHECKERS: dict[str, Checker] = {
     "owners": owners.check,
     "orphans": orphans.check,
     "progress": progress.check,
+    "agreement": agreement.check,
     "writes": writes.check,
     "linearizable": linearizable.check,
 }

@@ -17,6 +17,7 @@ PROMISES = {
     ),
     "orphans": ("At the end, no abandoned request was left in a lock's queue", "final states"),
     "progress": ("After the faults ended, requests were answered and locks were granted in time", "answers"),
+    "agreement": ("After the faults ended, each process and the engine agreed on its claims", "looks at queues"),
     "writes": ("No acknowledged write was lost", "writes and reads"),
     "linearizable": ("Reads and writes were linearizable: some sequential order explains all results", "operations"),
 }

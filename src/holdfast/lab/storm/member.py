@@ -12,6 +12,7 @@ from typing import Any
 from ...sync import Client, connect
 from ..history import Writer
 from .recorder import Recorder
+from .reporter import Reporter
 
 
 class StormMember:
@@ -21,6 +22,7 @@ class StormMember:
 
     client: Client
     recorder: Recorder
+    reporter: Reporter
 
     def __init__(self, options: dict[str, Any]) -> None:
         self.options = options
@@ -41,9 +43,11 @@ class StormMember:
         url, namespace = self.options["url"], self.options["namespace"]
         self.client = connect(url, namespace=namespace, hooks=[self.recorder], owner=self.who)
         self.recorder.session = self.client.session
+        self.reporter = Reporter(self.client.session, self.write)
 
     def disconnect(self) -> None:
         """Close the connections to the servers."""
+        self.reporter.stop()
         self.client.close()
 
     def pause(self, most_s: float) -> None:

@@ -63,7 +63,8 @@ class Nemesis:
         self.plan, self.crew, self.client, self.keys = plan, crew, client, keys
         self.chance = random.Random(plan.seed)
         self.counts: Counter[str] = Counter()
-        self._first = self.chance.sample(plan.faults, len(plan.faults))
+        self._faults = [fault for fault in plan.faults if keys or fault != "evict"]
+        self._first = self.chance.sample(self._faults, len(self._faults))
         # The scheduled ends of injected faults, each as (time, name of the affected worker process, function to call).
         self._later: list[tuple[float, str, Callable[[], None]]] = []
         self._recovers_until: dict[str, float] = {}
@@ -74,14 +75,14 @@ class Nemesis:
         while (at := now()) < until:
             self.crew.check()
             self._run_due_steps(at)
-            if self.plan.faults and at >= next_at:
+            if self._faults and at >= next_at:
                 next_at = at + self.chance.uniform(*self.plan.every_s)
                 self._inject()
             time.sleep(0.01)
 
     def _inject(self) -> None:
         """Inject a randomly chosen fault, such as a killed process, into the running test."""
-        faults = self.plan.faults
+        faults = self._faults
         (fault,) = self._first[-1:] or self.chance.choices(faults, [FAULTS[name].weight for name in faults])
         away = {name for _, name, _ in self._later}
         free = [member for member in self.crew.members if member.name not in away and self._has_recovered(member)]

@@ -4,6 +4,7 @@ It reads its options from stdin, as one line of JSON. It then starts its workloa
 prints ``ready``. After that it accepts these commands on stdin:
 
 * ``step SECONDS`` sets the process's wall clock that many seconds ahead of the real time, or behind it if negative.
+* ``report`` makes it record what it believes about its claims, from then on.
 * ``finish`` stops each workload after its current iteration. The process then prints ``finished``.
 
 The process exits when its stdin is closed or its parent dies.
@@ -39,19 +40,24 @@ def run(member: StormMember, workloads: Sequence[Workload]) -> None:
     """Run a worker process of a fault-injection test. Start a thread for each of the ``workloads``, then execute the
     control commands that arrive on stdin.
     """
-    threads = [threading.Thread(target=_repeat, args=(member, workload), daemon=True) for workload in workloads]
-    for thread in threads:
+    threads = {one: threading.Thread(target=_repeat, args=(member, one), daemon=True) for one in workloads}
+    for thread in threads.values():
         thread.start()
     print("ready", flush=True)
     for line in sys.stdin:
         command, _, value = line.strip().partition(" ")
         if command == "step":
             step_clock(float(value))
+        elif command == "report":
+            member.reporter.reports = True
         else:
             member.finishing.set()
-            for thread in threads:
-                thread.join()
+            for workload, thread in threads.items():
+                if not workload.waits_long:
+                    thread.join()
             member.disconnect()
+            for thread in threads.values():
+                thread.join()
             print("finished", flush=True)
     os._exit(0)
 

@@ -25,7 +25,7 @@ from ...hooks import Event
 from ...hooks.event import ENDS
 from ..history import Writer
 
-WHY = {"released": "released", "handed_over": "released", "lost": "told", "detached": "released"}
+WHY = {"released": "released", "handed_over": "released", "lost": "told"}
 """Maps each client event that ends a lease to the reason that is written to the test's log. The reason "told" means
 that the holder was told it had lost the lock.
 """
@@ -88,8 +88,27 @@ class Recorder:
         elif event.kind == "renewed" and event.claim.id in self._held:
             id, claim_state = self._held[event.claim.id]
             self.write("kept", key=key, id=id, until=claim_state.deadline)
+        elif event.kind == "detached":
+            self._record_kept_to_the_end(event.claim.id)
         elif event.kind in ENDS:
             self._record_lost(event.claim.id, WHY[event.kind])
+
+    def returned(self, lease: LeaseBase, since: float) -> None:
+        """Record it if ``lease`` has ended, which an acquire call that began at ``since`` has just returned."""
+        assert self.session is not None
+        if not lease.is_held and not self.session.renewer.closing:
+            claim_state = claim_state_of(self.session, lease)
+            key, claim = claim_state.turnstile.address, claim_state.claim.id
+            self.write("ended", key=key, claim=claim, since=since, until=claim_state.deadline, why=claim_state.why)
+
+    @contextlib.contextmanager
+    def member_of(self, key: str) -> Generator[None]:
+        """Record that this process belongs in the group ``key`` during a ``with`` block."""
+        self.write("joined", key=key)
+        try:
+            yield
+        finally:
+            self.write("parted", key=key)
 
     def releasing(self, lease: LeaseBase) -> None:
         """Write to the test's history file that this client is about to release the lock that
@@ -121,6 +140,12 @@ class Recorder:
                 token=claim_state.token,
                 why="deadline" if over else why,
             )
+
+    def _record_kept_to_the_end(self, claim_id: str) -> None:
+        """Record now that a detached lease, such as a permit of a rate limit, lasts until its deadline."""
+        if (held := self._held.pop(claim_id, None)) is not None:
+            id, claim_state = held
+            self.write("lost", at=claim_state.deadline, key=claim_state.turnstile.address, id=id, why="deadline")
 
     def _record_own(self, key: str, event: Event) -> None:
         """Write an ``own`` event to the test's history, to record that this client has acquired the lock ``key``."""

@@ -27,6 +27,7 @@ from ..checkers import CHECKERS, Verdict
 from .crew import StormCrew
 from .excuses import excused
 from .nemesis import Nemesis
+from .observer import bounds, observe
 from .plan import FAULTS, StormPlan
 from .targets import StormTarget
 from .workloads import WORKLOADS, Workload
@@ -39,9 +40,7 @@ It is generous, because a long test is wasted if reading its results times out o
 """
 
 CALM_S = 1.0
-"""How many extra seconds a test's worker processes keep running after the last fault is healed. This is added to the
-time that the longest lease needs to expire.
-"""
+"""How long the members of another library's storm go on after the last fault, beyond the expiry of a lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,12 +80,8 @@ class StormOutcome:
 
 def unsupported_workloads(capabilities: Capabilities, workloads: Sequence[str]) -> dict[str, str]:
     """Return the parts of a test that need features which the servers lack, each with the reason."""
-    found: dict[str, str] = {}
-    for name in workloads:
-        for need in WORKLOADS[name].needs:
-            if not getattr(capabilities, need):
-                found[name] = f"the {capabilities.engine} engine has no {need.replace('weighted', 'weights')}"
-    return found
+    lacking = {name: WORKLOADS[name].lacks(capabilities) for name in workloads}
+    return {name: f"the {capabilities.engine} engine has no {what}" for name, what in lacking.items() if what}
 
 
 def impossible_faults(target: StormTarget, faults: Sequence[str]) -> dict[str, str]:
@@ -138,7 +133,7 @@ def run(
         make_folder(raw)
         quick = stack.enter_context(connect(target.url, namespace=options["namespace"], patience_s=1.0))
         crew = stack.enter_context(contextlib.closing(StormCrew(target, options, raw, check)))
-        crew.write("start", **_start(plan, target, kinds))
+        crew.write("start", fair=client.capabilities.fair, **_start(plan, target, kinds))
         nemesis = Nemesis(plan, crew, quick, [key for kind in kinds for key in kind.turnstiles])
         for _ in range(plan.members):
             check()
@@ -149,7 +144,7 @@ def run(
         nemesis.heal()
         crew.write("calm")
         seconds = now() - began
-        _finish_calmly(crew, target, say)
+        _finish_calmly(crew, client, kinds, say)
         _record_final_state(crew, client, target, kinds, options)
         crew.write("end")
     return judge(plan, target.title, folder, nemesis.counts, seconds)
@@ -170,17 +165,24 @@ def _start(plan: StormPlan, target: StormTarget, kinds: Sequence[type[Workload]]
         "rival": plan.rival,
         "capacity": {key: capacity for kind in kinds for key, capacity in kind.capacities.items()} or 1,
         "progress_s": WAIT_S + 2 * target.expiry_s,
+        **bounds(target, kinds),
         "stepwise": "+quorum" in target.url,
     }
 
 
-def _finish_calmly(crew: StormCrew, target: StormTarget, say: Callable[[str], None]) -> None:
+def _finish_calmly(
+    crew: StormCrew, client: Client, kinds: Sequence[type[Workload]], say: Callable[[str], None]
+) -> None:
     """End a fault-injection test: let its worker processes (``crew``) run without faults for a while, then
     tell them to finish and wait.
     """
     crew.wait_until(lambda: all(member.has_reported("ready") for member in crew.members), "the newest members run")
-    until = now() + target.expiry_s + CALM_S
-    crew.wait_until(lambda: now() > until, "the time without faults is over", 2 * target.expiry_s + 60)
+    if any("agreement" in kind.checkers for kind in kinds):
+        observe(crew, client, kinds)
+    else:
+        expiry_s = crew.target.expiry_s
+        until = now() + expiry_s + CALM_S
+        crew.wait_until(lambda: now() > until, "the time without faults is over", 2 * expiry_s + 60)
     for member in crew.members:
         member.send("finish")
     try:
@@ -203,7 +205,8 @@ def _record_final_state(
     """
     # First wait until the locks of killed processes have expired.
     until = now() + 1.5 * target.expiry_s + 5
-    while (status := _claims(client)) and now() < until:
+    keys = {key for kind in kinds for key in kind.turnstiles}
+    while (status := _claims(client)).keys() & keys and now() < until:
         crew.check()
         time.sleep(0.1)
     for kind in kinds:
@@ -250,7 +253,8 @@ def judge(plan: StormPlan, title: str, folder: Path, faults: Counter[str], secon
     for kind in workload_types(plan):
         name = kind.name
         kept = list(history.of_keys(sorted_, kind.owns))
-        acquired[name] = sum(event["what"] == "own" for event in kept)
+        counts = Counter(event["what"] for event in kept)
+        acquired[name] = counts["own"] or counts["joined"]
         judged += [CheckedWorkload(name, CHECKERS[checker](kept), True) for checker in kind.checkers]
         if kind.bare:
             bare = list(history.of_keys(sorted_, kind.bare.__contains__))

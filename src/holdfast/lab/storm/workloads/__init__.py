@@ -10,11 +10,25 @@ from .base import Workload as Workload
 from .cells import CellWorkload
 from .counter import Counter
 from .election import Elections
+from .group import Groups
+from .holds import LongHolds
 from .partitions import Shares
+from .rate import RateLimits
 from .rwlock import ReadWrite
 from .semaphore import Semaphore
 from .sets import Sets
 
-KINDS: tuple[type[Workload], ...] = (Counter, Sets, Semaphore, ReadWrite, Elections, Shares, CellWorkload)
+KINDS: tuple[type[Workload], ...] = (
+    Counter,
+    Sets,
+    Semaphore,
+    ReadWrite,
+    Elections,
+    Shares,
+    CellWorkload,
+    LongHolds,
+    Groups,
+    RateLimits,
+)
 WORKLOADS = {kind.name: kind for kind in KINDS}
 """All workloads by name, in the order in which they are listed for users."""

@@ -6,6 +6,8 @@ import contextlib
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, ClassVar
 
+from ....clock import now
+from ....contract import Capabilities
 from ....errors import HoldfastError
 from ....sync import Client, Lease
 from ..member import StormMember
@@ -37,6 +39,10 @@ class Workload:
 
     The test may evict their holders as an injected fault. After the test, nobody may still hold them or wait for them.
     """
+    also_watched: ClassVar[tuple[str, ...]] = ()
+    """Further turnstiles on which members and engine must agree. Nobody is evicted from them."""
+    waits_long: ClassVar[bool] = False
+    """Whether a turn may wait for long. A member that finishes closes its client without waiting for that turn."""
     cells: ClassVar[tuple[str, ...]] = ()
     """The names of the values that this workload stores on the server. They are deleted after the test."""
     fenced: ClassVar[str] = ""
@@ -65,12 +71,22 @@ class Workload:
         """Close everything that this test workload has opened. Called after its last iteration."""
 
     @classmethod
+    def lacks(cls, capabilities: Capabilities) -> str:
+        """Return what this workload needs and an engine does not have, or "" if it can run there."""
+        return next((need.replace("weighted", "weights") for need in cls.needs if not getattr(capabilities, need)), "")
+
+    @classmethod
+    def period_s(cls, ttl_s: float) -> float:
+        """Return how long the claims on `also_watched` last, if that is not the storm's ``ttl_s``; otherwise 0."""
+        return 0.0
+
+    @classmethod
     def owns(cls, key: str) -> bool:
         """Return whether ``key`` names a lock or a server-side value that this test workload uses.
 
         Some workloads also write local files. Those have their own consistency check, so their names give False.
         """
-        return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
+        return key in (*cls.turnstiles, *cls.also_watched) or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -95,6 +111,7 @@ class Workload:
         ``take()`` must acquire the lock, with ``weight`` permits if it is a semaphore. Yield the lease, or None if
         acquiring failed.
         """
+        since = now()
         self.recorder.ask(key, weight)
         try:
             lease = take()
@@ -103,6 +120,7 @@ class Workload:
             self.member.pause(0.1)
             yield None
             return
+        self.recorder.returned(lease, since)
         try:
             yield lease
         finally:

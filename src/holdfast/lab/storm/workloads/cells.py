@@ -33,7 +33,7 @@ class CellWorkload(Workload):
 
     name = "cells"
     title = "write and read a value that a lock protects, sometimes after the lease has ended"
-    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "linearizable")
+    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "agreement", "linearizable")
     turnstiles = (f"lock:{NAME}",)
     cells = (NAME,)
     fenced = KEY

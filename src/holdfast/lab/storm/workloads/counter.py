@@ -24,7 +24,7 @@ class Counter(KeptTwice):
 
     name = LOCK
     title = "read, add one, write back, under a lock"
-    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "writes", "linearizable")
+    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "agreement", "writes", "linearizable")
     turnstiles = (f"lock:{LOCK}",)
     cells = (LOCK,)
     fenced, bare = FENCED, (BARE,)

@@ -14,7 +14,7 @@ class Elections(Workload):
 
     name = "election"
     title = "campaign, lead for a while, resign, and campaign again"
-    checkers = ("admission", "owners", "tokens", "fairness", "orphans", "progress")
+    checkers = ("admission", "owners", "tokens", "fairness", "orphans", "progress", "agreement")
     turnstiles = (f"election:{NAME}",)
     cells = turnstiles
 

@@ -13,6 +13,7 @@ from .base import Workload
 
 NAME, COUNT = "shared", 12
 SAVES_EVERY_S = 0.1
+MEMBERS = f"partitions:{NAME}"
 FENCED = "cell partition"
 
 
@@ -25,10 +26,11 @@ class Shares(Workload):
 
     name = "partitions"
     title = f"processes share {COUNT} partitions, and save their progress on each"
-    checkers = ("admission", "owners", "tokens", "orphans", "writes", "linearizable")
+    checkers = ("admission", "owners", "tokens", "orphans", "agreement", "writes", "linearizable")
     needs = ("groups", "cells")
     turnstiles = tuple(f"partition:{NAME}/{number}" for number in range(COUNT))
-    cells = (*turnstiles, f"partitions:{NAME}")
+    also_watched = (MEMBERS,)
+    cells = (*turnstiles, MEMBERS)
     fenced = FENCED
 
     def prepare(self, client: Client) -> None:
@@ -41,7 +43,7 @@ class Shares(Workload):
         Keep incrementing the counters of this process's partitions.
         """
         revoked = self._on_revoked
-        with self.partitions.join(on_revoked=revoked, name=self.member.who) as share:
+        with self.partitions.join(on_revoked=revoked, name=self.member.who) as share, self.recorder.member_of(MEMBERS):
             while not self.member.finishing.is_set():
                 self.member.pause(SAVES_EVERY_S)
                 owned = list(share.owned.items())

@@ -16,7 +16,7 @@ class ReadWrite(Workload):
 
     name = "rwlock"
     title = "many readers at once, or one writer"
-    checkers = ("admission", "tokens", "fairness", "orphans", "progress")
+    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "agreement")
     needs = ("weighted",)
     turnstiles = (f"rwlock:{NAME}",)
     capacities = {turnstiles[0]: UNBOUNDED}  # noqa: RUF012

@@ -17,7 +17,7 @@ class Semaphore(Workload):
 
     name = "semaphore"
     title = f"each process takes one or two of a semaphore's {PERMITS} permits at a time"
-    checkers = ("admission", "tokens", "fairness", "orphans", "progress")
+    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "agreement")
     needs = ("weighted",)
     turnstiles = (f"semaphore:{NAME}",)
     capacities = {turnstiles[0]: PERMITS}  # noqa: RUF012

@@ -28,7 +28,7 @@ class Sets(KeptTwice):
 
     name = LOCK
     title = "elements are added to a set under a lock, and all acknowledged ones must be there"
-    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "writes")
+    checkers = ("admission", "tokens", "fairness", "orphans", "progress", "agreement", "writes")
     turnstiles = (f"lock:{LOCK}",)
     cells = (LOCK,)
     fenced, bare = FENCED, (BARE,)
