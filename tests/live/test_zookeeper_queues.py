@@ -212,3 +212,13 @@ def test_waiting_on_asyncio_takes_no_thread(zookeeper_url: str, look: Observer) 
 
     asyncio.run(main())
     assert look.claims("x") == ()
+
+
+def test_a_look_that_fills_the_cache_of_claims_still_shows_all_of_them(
+    zookeeper_url: str, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("holdfast.engines.zookeeper.listing.MAX_NODES", 2)
+    group = connect(zookeeper_url).group("web")
+    for count in range(1, 6):
+        group.join()
+        assert len(group.members()) == count

@@ -28,11 +28,12 @@ def look(state: SessionState, turnstile: Turnstile) -> Operation[Snapshot]:
     queue = yield from read_queue(parent, state)
     claims = queue.claims
     paths = [f"{parent}/{claim.name}" for claim in claims]
-    unknown = [path for path in paths if path not in state.contents]
+    # Take what the cache has now: this look or another may clear it.
+    found = {path: content for path in paths if (content := state.contents.get(path)) is not None}
+    unknown = [path for path in paths if path not in found]
     replies = (yield [GetData(path, None) for path in unknown]) if unknown else []
     if len(state.contents) + len(unknown) > MAX_NODES:
         state.contents.clear()
-    found = {path: state.contents[path] for path in paths if path in state.contents}
     for path, reply in zip(unknown, replies, strict=True):
         if not isinstance(reply, NoNodeError):
             found[path] = state.contents[path] = state.checked(reply, wrote=False)
