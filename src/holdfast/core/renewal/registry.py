@@ -214,9 +214,10 @@ class ClaimRegistry(ABC):
         # A release that fails is retried until the engine confirms it, or until the lease has expired anyway.
         if claim_state.deadline == NEVER_S:
             claim_state.deadline = self.runtime.now() + claim_state.claim.ttl_s
-        if self._by_session:
-            # The lock is tied to the client's session, and may never expire by itself. So keep retrying the
-            # release without a deadline.
+        capabilities = self.engine.capabilities
+        if self._by_session or not (capabilities.renewed_by_any or capabilities.tied):
+            # The claim lives on the client's session, or on a lease that it shares with the client's other claims, and
+            # may never expire by itself. So keep retrying the release without a deadline.
             claim_state.deadline = NEVER_S
         claim_state.due = due
         claim_state.check_at = claim_state.hold_until = claim_state.release_at = NEVER_S

@@ -6,7 +6,8 @@ releasing a lock then takes a single request, and one request renews all of them
 * A new lock must last for its full TTL, but part of the shared etcd lease has already elapsed. If too little remains,
   the etcd lease is extended first. To make that rare in a busy process, the etcd lease is 25% longer than the TTL.
 * A lock that is no longer renewed must go away, even while the etcd lease lives on for other locks. So the keys of
-  expired locks are deleted before each extension. If nobody extends the etcd lease, all its keys expire with it.
+  expired locks are deleted before each extension. Such a deletion may arrive late, so the lock cannot be renewed once
+  it is sent. If nobody extends the etcd lease, all its keys expire with it.
 * A client can hand a lock over to another client. The key has an etcd lease of its own during the handover, and then
   moves to a lease of the new client.
 """
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import math
 import sys
+import threading
 import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, TypeVar
@@ -59,7 +61,7 @@ else:
 class EtcdLease:
     """An etcd lease. When it expires, etcd releases all locks of this client that are attached to it."""
 
-    __slots__ = ("_check_at", "claims", "end", "id", "length_s", "term")
+    __slots__ = ("_check_at", "claims", "end", "id", "length_s", "mutex", "term")
 
     def __init__(self, id: int, length_s: int, sent: float, term: int) -> None:
         self.id = id
@@ -67,6 +69,7 @@ class EtcdLease:
         self.end = sent + length_s  # the lease lasts at least until this time
         self.term = term  # This is the Raft term of the etcd leader that granted or last extended the lease.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
+        self.mutex = threading.Lock()  # decides between a claim's renewal and its expiry
         self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
 
     def is_fresh(self, ttl_s: float) -> bool:
@@ -77,7 +80,7 @@ class EtcdLease:
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
     def overdue(self) -> list[OwnClaim]:
-        """Return the lock requests that have expired, but whose keys are still attached to this etcd lease.
+        """Mark the claims on this etcd lease that were not renewed in time as expired, and return them.
 
         Many lock requests share one etcd lease. Renewing any of them keeps all their keys alive, so etcd does not
         delete the expired ones by itself.
@@ -90,15 +93,19 @@ class EtcdLease:
         claims = list(self.claims.values())
         next_end = min((claim.end for claim in claims if claim.end >= at), default=math.inf)
         self._check_at = max(at + self.length_s / 10, min(next_end, at + self.length_s))
-        return [claim for claim in claims if claim.end < at]
+        with self.mutex:
+            overdue = [claim for claim in claims if claim.end < at]
+            for claim in overdue:
+                claim.expired = True
+        return overdue
 
 
 class OwnClaim:
     """This client's entry in the queue of a lock on etcd."""
 
     __slots__ = (
-        "admitted", "admitted_if", "changed", "end", "id", "key", "keys", "lease", "leaving", "list_at", "seen", "slot",
-        "token", "waited", "waits_if", "wanted", "watches",
+        "admitted", "admitted_if", "changed", "end", "expired", "id", "key", "keys", "lease", "leaving", "list_at",
+        "seen", "slot", "token", "waited", "waits_if", "wanted", "watches",
     )  # fmt: skip
 
     def __init__(self, keys: TurnstileKeys, id: str, queued: QueuedClaim, lease: EtcdLease) -> None:
@@ -111,6 +118,7 @@ class OwnClaim:
         self.changed = queued.changed
         self.lease = lease
         self.end = 0.0
+        self.expired = False  # whether its key is being deleted because it was not renewed in time
         self.leaving = False  # whether a request to delete this entry from the lock's queue was sent
         # Whether this client had to wait in the queue, rather than getting the lock at once.
         self.waited = False
@@ -130,9 +138,11 @@ class OwnClaim:
 
     def renew(self, at: float) -> None:
         """Extend the expiry time of this entry in a lock's queue after its etcd lease was renewed. ``at`` is the time
-        at which the renewal was sent.
+        at which the renewal was sent. An entry that has ``expired`` stays so.
         """
-        self.end = at + self.lease.length_s
+        with self.lease.mutex:
+            if not self.expired:
+                self.end = at + self.lease.length_s
 
 
 class LinkState:
@@ -176,7 +186,7 @@ class LinkState:
         """
         # Count the lock's TTL from `sent`, the time at which the lock request was sent to etcd.
         own = OwnClaim(keys, id, queued, lease)
-        own.renew(sent)
+        own.end = sent + lease.length_s
         name = keys.turnstile.address, id
         lease.claims[name] = self.claims[name] = own
         self.unanswered.pop(name, None)

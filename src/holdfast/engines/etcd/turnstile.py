@@ -14,6 +14,7 @@ import json
 import math
 from collections.abc import Sequence
 from functools import lru_cache
+from typing import Any
 
 from ...clock import wall
 from ...core import turnstile as rule
@@ -66,6 +67,10 @@ class TurnstileOperations:
             queue = queue_of(reply.responses, keys, reply)
             queued = queue.at(key)
             if queued is not None and json.loads(existing.kvs[0].value)["id"] == claim.id and not tombstone.kvs:
+                if own is not None and own.token == queued.token:
+                    own.renew(now())
+                    if own.expired:
+                        return ClaimStatus(State.TOMBSTONED)
                 adopted = yield from self._adopt(keys, queued, claim)
                 if adopted is not None:
                     return self._status(adopted, queued, queue)
@@ -137,21 +142,23 @@ class TurnstileOperations:
         state, at = self.state, now()
         own = state.own_claim(keys.turnstile, claim.id)
         if own is not None and own.token == queued.token and own.changed == queued.changed:
-            own.renew(at)
             state.unanswered.pop((keys.turnstile.address, claim.id), None)
             return own
         # We are taking over an existing etcd key, which another client may have created. To keep the key alive, we must
         # attach it to an etcd lease that we renew.
-        lease = state.leases.get(queued.lease)
-        if lease is None:
-            lease = yield from state.lease(claim.ttl_s)
-            (reply,) = yield [_move(queued, lease)]
-            if state.has_expired(lease, reply) or not reply.succeeded:
-                return None
-            queued = queued._replace(changed=reply.revision)
+        lease = state.leases.get(queued.lease) or (yield from state.lease(claim.ttl_s))
         if own is not None:
             state.remove(own)
-        return state.add(keys, claim.id, queued, lease, at)
+        own = state.add(keys, claim.id, queued, lease, at)
+        if lease.id != queued.lease:
+            # The claim is recorded first: if the reply is lost, its key may be on our lease, where only we can end it.
+            own.changed = 0
+            (reply,) = yield [_move(queued, lease)]
+            if state.has_expired(lease, reply) or not reply.succeeded:
+                state.remove(own)
+                return None
+            own.changed = reply.revision
+        return own
 
     def _detach(self, queued: QueuedClaim, claim: Claim) -> Operation[bool]:
         lease = yield from self.state.grant(max(1, math.ceil(claim.ttl_s)))
@@ -269,18 +276,26 @@ class TurnstileOperations:
                 yield from state.extend(list(due.values()))
             reads = [self._reads(turnstile, claim) for turnstile, claim in items]
             operations = {name: operations for _, name, operations in reads}
-            (reply,) = yield [txn([], [each for group in operations.values() for each in group], reads=True)]
-            responses, term = iter(checked(reply).responses), reply.term
+            # The reads for claims that this client does not know have a transaction of their own. One for all could
+            # pass etcd's limit of operations.
+            parts = [part for known in (True, False) if (part := [name for name in operations if name[1] != known])]
+            replies = yield [
+                txn([], [each for name in part for each in operations[name]], reads=True) for part in parts
+            ]
+            term = max(checked(reply).term for reply in replies)
             if all(lease.term == term for lease in leases.values()):
                 break
         else:
             raise Unavailable(f"the leader of this etcd changed {TRIES} times during a renewal")
-        found = {name: [next(responses) for _ in group] for name, group in operations.items()}
+        found: dict[tuple[bytes, bool], tuple[list[Any], TxnResponse]] = {}
+        for part, reply in zip(parts, replies, strict=True):
+            responses = iter(reply.responses)
+            found |= {name: ([next(responses) for _ in operations[name]], reply) for name in part}
         queues: dict[tuple[bytes, bool], ClaimQueue] = {}
         statuses: dict[str, ClaimStatus] = {}
         for (_, claim), (keys, name, _) in zip(items, reads, strict=True):
             if name not in queues:
-                queues[name] = queue_of(found[name], keys, reply)
+                queues[name] = queue_of(found[name][0], keys, found[name][1])
             statuses[claim.id] = yield from self._renewed(keys, claim, queues[name])
         return statuses
 
@@ -303,7 +318,7 @@ class TurnstileOperations:
         state = self.state
         own = state.own_claim(keys.turnstile, claim.id)
         queued = queue.at(own.key, own.token) if own is not None else queue.find(claim.id)
-        if queued is None or (own is not None and own.leaving):
+        if queued is None or (own is not None and (own.leaving or own.expired)):
             if own is not None and queued is None:
                 state.remove(own)
             return ClaimStatus(State.GONE)
