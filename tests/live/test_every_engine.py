@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import signal
 import subprocess
@@ -174,6 +175,7 @@ def test_the_doctor_asks_any_engine_and_leaves_everything_as_it_stands(
     with client.lock("x") as lease:
         client.cell("c").open(lease).put(b"1")
         report = examine(engine_for(url), measure_s=0.1, watch_s=0.01)
+        gc.collect()  # warns of sockets that were left open
         assert report.facts.engine == client.capabilities.engine
         assert not [node.trouble for node in report.facts.nodes if node.trouble]
         assert any(node.trips_s for node in report.facts.nodes) == (report.facts.engine != "sqlite")

@@ -18,6 +18,13 @@ def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> En
     """Read the settings and the clock of the database behind ``engine``, for `holdfast doctor`. Also
     measure how long reads take.
     """
+    try:
+        return _read_facts(engine, timeout_s, measure_s)
+    finally:
+        engine.store.close()
+
+
+def _read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
     store = engine.store
 
     def call(method: str, *args: Any) -> Any:
