@@ -61,6 +61,7 @@ class SlowServer:
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.engine = MemoryEngine(loop.time, lambda: loop.now * 1e6)
+        self.served = 0
         self.hangs = 0  # how many of the next requests are never answered
         self._loop = loop
         self._free_at = 0.0
@@ -89,6 +90,7 @@ class SlowServer:
         return Client(self.engine)
 
     async def _serve(self, timeout_s: float) -> None:
+        self.served += 1
         if self.hangs:
             self.hangs -= 1
             wait_s = 2 * timeout_s
@@ -294,6 +296,30 @@ def test_waiters_stand_back_only_while_a_holder_is_late() -> None:
     assert calls_of(due, 3.0) == []
     due.over(calls[0], 3.0, answered=True)
     assert calls_of(due, 3.0)[-1].claims == late
+
+
+def test_a_crowd_that_keeps_missing_signals_is_checked_a_few_times_and_once_after_the_last() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        first = await client.lock("x", ttl_s=600).acquire()
+        waits = await gather_crowd(client, CROWD)
+        server.engine.inboxes.clear()  # signals are lost from now on
+        served = server.served
+        for _ in range(100):
+            await asyncio.sleep(COST_S)
+            client.session.resync()
+        assert server.served - served < 20
+        await asyncio.sleep(0.4)
+        client.session.resync()
+        await asyncio.sleep(0.1)
+        await first.release()
+        client.session.resync()
+        async with asyncio.timeout(1.0):
+            await waits[0]
+        for wait in waits:
+            wait.cancel()
+        await asyncio.wait(waits)
+
+    run(scenario)
 
 
 def test_a_waiter_that_gets_its_lock_is_not_renewed_behind_the_other_waiters(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -232,17 +232,7 @@ class EngineClient:
         Each waiting lock request checks whether it was granted. Code that watches for changes, such as a new leader, is
         told to read the current state again.
         """
-        now = self.renewer.signals_missed_at = self.runtime.now()
-        for claim_state in list(self.claim_states.values()):
-            if not claim_state.admitted and claim_state.deadline < NEVER_S:
-                claim_state.check_at = now
-            elif claim_state.observer is not None:
-                # We may have missed a notification that another client is waiting for a lock that we hold. Renew the
-                # lock's lease now, because the server's reply also says whether anyone is waiting.
-                claim_state.due = min(claim_state.due, now)
-            else:
-                continue
-            self.renewer.reschedule(claim_state)
+        self.renewer.check_all()
         for address, mailboxes in list(self.watchers.items()):
             for mailbox in list(mailboxes.values()):
                 mailbox.post(Signal(model.CHANGED, address))

@@ -30,6 +30,13 @@ log = get_logger("holdfast.renewer")
 
 BEHIND_WARNING_EVERY_S = 10.0
 
+CHECKED_CLAIMS, CHECK_PAUSE_S = 100, 0.05
+"""After a check of all claims, the next one waits ``CHECK_PAUSE_S`` for every ``CHECKED_CLAIMS`` of them.
+
+A crowd can overflow a queue of signals many times a second. Checking all claims each time would cost the square of
+their number.
+"""
+
 
 class Renewer(ClaimRegistry):
     """The background loop of a client that renews its leases, and notices when one has expired."""
@@ -48,6 +55,8 @@ class Renewer(ClaimRegistry):
         # The later requests of waiters, to check a claim or to leave, do not queue behind newcomers.
         self.follow_ups = Pacer(runtime, patience_s)
         self._warn_behind_at = 0.0
+        self._may_check_at = -NEVER_S
+        self._owes_check = False
 
     # The following methods make up the background loop that renews and releases leases.
 
@@ -74,6 +83,8 @@ class Renewer(ClaimRegistry):
             self._wake_at = NEVER_S
         if self.helper is not None:
             self.helper.beat()
+        if self._owes_check and self.runtime.now() >= self._may_check_at:
+            self.check_all()
         await self._update_schedule()
         now = self.runtime.now()
         while taken := self._schedule.take(now):
@@ -91,6 +102,29 @@ class Renewer(ClaimRegistry):
                 await self._run_beside(self._releases.send(batch), "holdfast-release")
         self.warnings.write()
         self._wake_at = min(self._wake_at, self._schedule.next_at, self.warnings.due_at)
+        if self._owes_check:
+            self._wake_at = min(self._wake_at, self._may_check_at)
+
+    def check_all(self) -> None:
+        """Ask the engine about every claim that may have missed a signal. Any thread may call this."""
+        now = self.runtime.now()
+        if now < self._may_check_at:
+            self._owes_check = True
+            self.wake()
+            return
+        self._owes_check = False
+        self._may_check_at = now + len(self.claim_states) // CHECKED_CLAIMS * CHECK_PAUSE_S
+        self.signals_missed_at = now
+        for claim_state in list(self.claim_states.values()):
+            if not claim_state.admitted and claim_state.deadline < NEVER_S:
+                claim_state.check_at = now
+            elif claim_state.observer is not None:
+                # We may have missed a notification that another client is waiting for a lock that we hold. Renew the
+                # lock's lease now, because the server's reply also says whether anyone is waiting.
+                claim_state.due = min(claim_state.due, now)
+            else:
+                continue
+            self.reschedule(claim_state)
 
     async def _update_schedule(self) -> None:
         if len(self._schedule) > 4 * (len(self.claim_states) + len(self.unreleased)) + 1000:
