@@ -17,7 +17,7 @@ pytest.importorskip("redis")
 
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.memory import MemoryEngine
-from holdfast.engines.redis import lock_scripts, locks
+from holdfast.engines.redis import lock_scripts
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.engines.redis.scripts import Script
 from holdfast.lab.servers.redis import RedisServer
@@ -34,7 +34,7 @@ class Both:
     def __init__(self, server: RedisServer) -> None:
         self.now_s = 1.8e9
         self.server = server
-        self.engines: list[Any] = [MemoryEngine(lambda: self.now_s), RedisEngine(server.url)]
+        self.engines: list[Any] = [MemoryEngine(lambda: self.now_s), RedisEngine(server.url, now=lambda: self.now_s)]
         self.links = [engine.blocking_link() for engine in self.engines]
 
     def wait(self, seconds: float) -> None:
@@ -56,7 +56,6 @@ def both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Both]:
             monkeypatch.setattr(lock_scripts, name, Script(source))
     with RedisServer(tmp_path) as server:
         both = Both(server)
-        monkeypatch.setattr(locks, "now", lambda: both.now_s)
         with contextlib.closing(both.links[1]):
             yield both
 

@@ -5,43 +5,36 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
-from ...contract import LISTEN_S, Deliver, Request
-from ...errors import HoldfastError, Misuse, Unavailable
+from ...clock import monotonic
+from ...contract import LISTEN_S, Deliver
+from ...errors import Misuse, Unavailable
 from ...model import Turnstile
-from ..common.operations import ParallelOperations, as_operation, run_async
+from .async_calls import AsyncRedisCalls
 from .async_signals import AsyncRedisSubscriber
 from .connections import SharedRedisConnection, open_connection
-from .links import RedisLinkBase
 from .protocol import (
-    MAX_RESENDS,
     WaitCommand,
-    following,
-    is_unknown_script,
-    pack_body,
-    pack_with_sources,
-    to_resend,
 )
 from .target import RedisTarget
 
-T = TypeVar("T")
 
-
-class AsyncRedisLink(RedisLinkBase):
+class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     """The connections of one client to one Redis server, shared by all tasks of an event loop."""
 
     # There is one connection for requests, and one for published messages. `channel_of` returns the Redis channel on
     # which changes of a queue are published.
 
     def __init__(self, server: RedisTarget, channel_of: Callable[[Turnstile], bytes]) -> None:
+        super().__init__(monotonic)
         self._server = server
         self._channel_of = channel_of
         self._start()
 
     def _start(self) -> None:
         self.inbox = secrets.token_hex(8)
-        self._connection: SharedRedisConnection | None = None
+        self._connection = None
         self._connecting: asyncio.Task[SharedRedisConnection] | None = None
         self._link_for_wait: AsyncRedisLink | None = None
         self._subscriber: AsyncRedisSubscriber | None = None
@@ -51,44 +44,10 @@ class AsyncRedisLink(RedisLinkBase):
         self._has_left_server = False
         self._closed = False
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
-        body = request.body
-        if callable(body):
-            return request.parse(await self._run(body(), timeout_s))
-        connection = self._connection
-        if connection is None or connection.closed:
-            connection = await self._connect(timeout_s)
-        reply = await connection.send_now(body if type(body) is bytes else body.ready or body.by_sha(), timeout_s)
-        if isinstance(reply, (bytes, int)) and reply != getattr(body, "refusal", None):
-            return request.parse(reply)
-        return self._result(request, await self._ask_again(connection, body, reply, timeout_s))
-
-    async def _ask_again(self, connection: SharedRedisConnection, body: Any, reply: Any, timeout_s: float) -> Any:
-        for _ in range(MAX_RESENDS):
-            if is_unknown_script(reply):
-                reply = await connection.send(body.by_text(), timeout_s)
-            if (other := following(body, reply)) is None:
-                break
-            body = other
-            reply = await connection.send(body.by_sha(), timeout_s)
-        return reply
-
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        if not any(callable(one.body) for one in requests):
-            return self._results(requests, await self.exchange([one.body for one in requests], timeout_s))
-        loop = asyncio.get_running_loop()
-        until = loop.time() + timeout_s
-        operations = ParallelOperations(map(as_operation, requests))
-        while operations.requests:
-            operations.receive(await self.call_many(operations.requests, max(0.001, until - loop.time())))
-        return operations.results
-
     async def exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
         """Send several requests at once. Return a reply or an exception for each request."""
-        if not bodies:
-            return []
         if not any(type(body) is WaitCommand for body in bodies):
-            return await self._exchange(bodies, timeout_s)
+            return await super().exchange(bodies, timeout_s)
         if self._link_for_wait is None:
             # Redis delays all later requests on a connection until WAIT is over, so WAIT gets a connection of its own.
             self._link_for_wait = self._new_link()
@@ -96,29 +55,6 @@ class AsyncRedisLink(RedisLinkBase):
 
     def _new_link(self) -> AsyncRedisLink:
         return AsyncRedisLink(self._server, self._channel_of)
-
-    async def _exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
-        connection = self._connection
-        if connection is None or connection.closed:
-            try:
-                connection = await self._connect(timeout_s)
-            except HoldfastError as error:
-                return [error] * len(bodies)
-        replies = await connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
-        bodies = list(bodies)
-        for _ in range(MAX_RESENDS):
-            again = to_resend(bodies, replies)
-            if not again:
-                break
-            payload = pack_with_sources([bodies[i] for i in again])
-            for i, reply in zip(again, await connection.exchange(payload, len(again), timeout_s), strict=True):
-                replies[i] = reply
-        return replies
-
-    async def _run(self, operation: Any, timeout_s: float) -> Any:
-        loop = asyncio.get_running_loop()
-        until = loop.time() + timeout_s
-        return await run_async(operation, lambda requests: self.call_many(requests, max(0.001, until - loop.time())))
 
     # The following methods manage the connection that carries requests, as opposed to notifications.
 

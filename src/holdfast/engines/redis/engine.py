@@ -17,6 +17,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import Any, TypeVar
 
+from ... import clock
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
 from ...errors import Misuse, OutcomeUnknown
 from ...model import (
@@ -41,7 +42,7 @@ from .deployments import ClusterAddresses, ReplicaAcks, SentinelAddresses, deplo
 from .keys import RedisKeys
 from .links import RedisLink
 from .listing import TurnstileListing
-from .locks import MET_OLDER, LockRequests, is_exclusive, with_argument
+from .locks import MET_OLDER, LockRequests, is_exclusive, is_older_expected, with_argument
 from .one_endpoint import adapt_keys
 from .protocol import CHANNELS, ScriptCall, WaitCommand, bulk, pack
 from .replies import (
@@ -93,11 +94,21 @@ class RedisEngine:
     (each also with ``+sentinel`` or ``+cluster``) or ``unix://``, and may have all options that redis-py reads from
     URLs. Only the settings of a client are used: holdfast opens its own connections. Raises `Misuse` if the URL or an
     option is not valid.
+
+    ``now`` is the clock of the runtime. ``expects_older`` keeps locks in layout 1; by default
+    HOLDFAST_REDIS_LOCK_LAYOUT decides.
     """
 
     capabilities = CAPABILITIES
 
-    def __init__(self, target: Any, namespace: str = "") -> None:
+    def __init__(
+        self,
+        target: Any,
+        namespace: str = "",
+        *,
+        now: Callable[[], float] = clock.now,
+        expects_older: bool | None = None,
+    ) -> None:
         self.acks: ReplicaAcks | None = None
         self._asynchronous: bool | None = None  # whether the user's client is for asyncio, or None for a URL
         if isinstance(target, str):
@@ -113,7 +124,11 @@ class RedisEngine:
         self._enter_arguments = lru_cache(maxsize=1 << 10)(self._pack_enter_arguments)
         self._inbox = lru_cache(maxsize=1 << 10)(_pack_inbox)
         self._listing = TurnstileListing(self._keys)
-        self._locks = LockRequests(self._keys, self._enter_call, self._leave_call, self._look_call)
+        if expects_older is None:
+            expects_older = is_older_expected()
+        self._locks = LockRequests(
+            self._keys, self._enter_call, self._leave_call, self._look_call, now=now, expects_older=expects_older
+        )
 
     def blocking_link(self) -> BlockingLink:
         if self._asynchronous:

@@ -15,7 +15,6 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from ...clock import now
 from ...contract import Request
 from ...errors import Misuse, Unavailable, shown
 from ...model import Claim, ClaimStatus, Snapshot, State, Turnstile
@@ -58,7 +57,7 @@ exclusive locks once they are gone.
 """
 
 
-def expects_older() -> bool:
+def is_older_expected() -> bool:
     """Return whether the environment variable HOLDFAST_REDIS_LOCK_LAYOUT is set to 1.
 
     That setting makes this client store locks in the Redis format of holdfast's first version. Raises `Misuse` for
@@ -161,7 +160,7 @@ class EnterCall(LockCall):
             # This reply from Redis means that we got the lock and nobody else is waiting. Record that, because the
             # release can be cheaper when there is no waiter to wake.
             keys, claim = self.keys, self.claim
-            keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
+            keys.alone, keys.alone_until, keys.queues = claim.id, self.requests.now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
         if reply in (STORED_IN_NEWER_FORMAT, STORED_IN_OLDER_FORMAT):
             raise Unavailable(
@@ -223,12 +222,16 @@ class LockRequests:
         enter: Callable[[Turnstile, Claim, bool], ScriptCall],
         leave: Callable[[Turnstile, str, bool], ScriptCall],
         look: Callable[[Turnstile], ScriptCall],
+        *,
+        now: Callable[[], float],
+        expects_older: bool,
     ) -> None:
+        self.now = now
         self._keys = keys
         # Old releases of holdfast store locks in a different format in Redis. To share locks with such clients, we
         # acquire, release and inspect them through these three functions.
         self.enter_old_format, self._leave_old_format, self._look_old_format = enter, leave, look
-        self._expects_older = expects_older()
+        self._expects_older = expects_older
         self.has_met_older = self._expects_older
         """Whether other clients seem to be running the first version of holdfast. If so, this client first tries that
         version's Redis storage format when it requests a lock.
@@ -258,7 +261,7 @@ class LockRequests:
         release, so that a delayed request with that id cannot take the lock.
         """
         keys = self._keys.of_lock(turnstile.address)
-        if keys.alone == claim_id and not tombstone and now() < keys.alone_until:
+        if keys.alone == claim_id and not tombstone and self.now() < keys.alone_until:
             return Request("leave", ReleaseAlone(self, keys, turnstile, claim_id), parse_bool)
         return Request("leave", self.leave_call(turnstile, claim_id, tombstone), parse_bool)
 

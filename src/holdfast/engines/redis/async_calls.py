@@ -1,0 +1,99 @@
+"""Sending requests to one Redis server from coroutines. The clock and the connections come from outside."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Generic, Protocol, TypeVar
+
+from ...contract import Request
+from ...errors import HoldfastError
+from ..common.operations import ParallelOperations, as_operation, run_async
+from .links import RedisLinkBase
+from .protocol import MAX_RESENDS, following, is_unknown_script, pack_body, pack_with_sources, to_resend
+
+T = TypeVar("T")
+
+
+class Connection(Protocol):
+    """A connection that many tasks share. It returns a failure as an exception in place of the reply."""
+
+    @property
+    def closed(self) -> bool: ...
+
+    def send(self, payload: bytes, timeout_s: float) -> Awaitable[Any]: ...
+
+    def send_now(self, payload: bytes, timeout_s: float) -> Awaitable[Any]: ...
+
+    def exchange(self, payload: bytes, count: int, timeout_s: float) -> Awaitable[list[Any]]: ...
+
+
+C = TypeVar("C", bound=Connection)
+
+
+class AsyncRedisCalls(RedisLinkBase, Generic[C]):
+    """The part of a link that sends requests, and sends them again if the server asks for another form."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._connection: C | None = None
+
+    async def _connect(self, timeout_s: float) -> C:
+        """Open the connection for requests, and keep it in ``_connection``."""
+        raise NotImplementedError
+
+    async def call(self, request: Request[T], timeout_s: float) -> T:
+        body = request.body
+        if callable(body):
+            return request.parse(await self._run(body(), timeout_s))
+        connection = self._connection
+        if connection is None or connection.closed:
+            connection = await self._connect(timeout_s)
+        reply = await connection.send_now(body if type(body) is bytes else body.ready or body.by_sha(), timeout_s)
+        if isinstance(reply, (bytes, int)) and reply != getattr(body, "refusal", None):
+            return request.parse(reply)
+        return self._result(request, await self._ask_again(connection, body, reply, timeout_s))
+
+    async def _ask_again(self, connection: C, body: Any, reply: Any, timeout_s: float) -> Any:
+        for _ in range(MAX_RESENDS):
+            if is_unknown_script(reply):
+                reply = await connection.send(body.by_text(), timeout_s)
+            if (other := following(body, reply)) is None:
+                break
+            body = other
+            reply = await connection.send(body.by_sha(), timeout_s)
+        return reply
+
+    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        if not any(callable(one.body) for one in requests):
+            return self._results(requests, await self.exchange([one.body for one in requests], timeout_s))
+        until = self._now() + timeout_s
+        operations = ParallelOperations(map(as_operation, requests))
+        while operations.requests:
+            operations.receive(await self.call_many(operations.requests, max(0.001, until - self._now())))
+        return operations.results
+
+    async def exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
+        """Send several commands at once. Return a reply or an exception for each."""
+        return await self._exchange(bodies, timeout_s) if bodies else []
+
+    async def _exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
+        connection = self._connection
+        if connection is None or connection.closed:
+            try:
+                connection = await self._connect(timeout_s)
+            except HoldfastError as error:
+                return [error] * len(bodies)
+        replies = await connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
+        bodies = list(bodies)
+        for _ in range(MAX_RESENDS):
+            again = to_resend(bodies, replies)
+            if not again:
+                break
+            payload = pack_with_sources([bodies[i] for i in again])
+            for i, reply in zip(again, await connection.exchange(payload, len(again), timeout_s), strict=True):
+                replies[i] = reply
+        return replies
+
+    async def _run(self, operation: Any, timeout_s: float) -> Any:
+        until = self._now() + timeout_s
+        return await run_async(operation, lambda requests: self.call_many(requests, max(0.001, until - self._now())))
