@@ -8,9 +8,12 @@ import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NoReturn
+
+from holdfast.lab.servers.server import NotInstalled
 
 from . import reach
-from .protocols import PROTOCOLS, plan_of
+from .protocols import ENGINES, KINDS, PROTOCOLS, WORKLOADS, plan_of
 from .runner import Tally, count_all, record
 from .shrink import shrink
 from .simulation import run
@@ -28,7 +31,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     options = _parse(argv)
     seeds: range = options.seeds
-    protocols: Sequence[str] = options.protocol or PROTOCOLS
+    protocols: Sequence[str] = _chosen(options)
     if len(seeds) == 1 and len(protocols) == 1 and not options.reach:
         return _repeat(protocols[0], seeds[0])
     began = time.monotonic()
@@ -51,6 +54,29 @@ def main(argv: Sequence[str] | None = None) -> int:
     if failed:
         return 1
     return 0 if sum(tally.seeds for tally in tallies.values()) == progress.total else INTERRUPTED
+
+
+def _chosen(options: argparse.Namespace) -> list[str]:
+    """Return the protocols that the options select. Exit if there are none, or if a server is not installed."""
+    chosen = [
+        name
+        for name in options.protocol or PROTOCOLS
+        if KINDS[name].workload.protocol in (options.workload or WORKLOADS)
+        and KINDS[name].backend.name in (options.engine or ENGINES)
+    ]
+    if not chosen:
+        _refuse("none of these workloads runs on one of these engines")
+    for backend in {KINDS[name].backend for name in chosen}:
+        try:
+            backend.require()
+        except NotInstalled as missing:
+            _refuse(f"{missing}; run `make servers`, or leave {backend.name} out with --engine")
+    return chosen
+
+
+def _refuse(why: str) -> NoReturn:
+    print(f"python -m simulator: {why}", file=sys.stderr)
+    sys.exit(2)
 
 
 def _repeat(protocol: str, seed: int) -> int:
@@ -120,7 +146,12 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         default="1-1000",
         help="a range such as 1-20000, or one seed, whose run is then described",
     )
-    parser.add_argument("--protocol", action="append", choices=PROTOCOLS, help="all by default; may be repeated")
+    parser.add_argument(
+        "--protocol", action="append", choices=KINDS, metavar="WORKLOAD@ENGINE",
+        help="such as lock@redis, or lock for the engine in memory; all by default; may be repeated",
+    )  # fmt: skip
+    parser.add_argument("--workload", action="append", choices=WORKLOADS, help="only this workload; may be repeated")
+    parser.add_argument("--engine", action="append", choices=ENGINES, help="only this engine; may be repeated")
     parser.add_argument("--reach", action="store_true", help="report the lines of the product that no seed ran")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument(

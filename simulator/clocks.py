@@ -41,7 +41,7 @@ class Clock:
         self._scheduler = scheduler
         self.rate = self._own_rate = rate
         self._offset = began - rate * scheduler.now
-        self._wall = wall - scheduler.now
+        self._wall = wall - began
         self._alarms: dict[_Alarm, None] = {}  # alarms that are still to come
 
     def now(self) -> float:
@@ -49,8 +49,8 @@ class Clock:
         return self._offset + self.rate * self._scheduler.now
 
     def wall(self) -> float:
-        """Return the time of the wall clock."""
-        return self._wall + self._scheduler.now
+        """Return the time of the wall clock, which drifts and leaps with the monotonic one."""
+        return self._wall + self.now()
 
     def true(self, local: float) -> float:
         """Return the simulation's time at which this clock shows ``local``.

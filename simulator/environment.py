@@ -8,6 +8,7 @@ from typing import Any
 
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
+from holdfast.model import Turnstile
 
 from .clocks import EPOCH_S, Clock
 from .network import Route
@@ -28,6 +29,8 @@ class Environment:
         self.scheduler = Scheduler()
         self.random = Random(f"{plan.seed}:net")
         self.events: list[Event] = []
+        self.turnstiles: dict[str, Turnstile] = {}
+        """The turnstiles that clients have used, by address."""
         self.released: set[str] = set()
         """The ids of the lock requests that a server has confirmed as released."""
         self.tokens = Verdict("handles")

@@ -54,7 +54,7 @@ class Operator(Host):
         """
         session = self.session
         for _ in range(LOOKS):
-            for turnstile in self.backend.turnstiles():
+            for turnstile in list(self.environment.turnstiles.values()):
                 try:
                     before = await session.call(session.engine.look(turnstile))
                     if chosen := self._chosen(before):

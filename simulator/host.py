@@ -12,6 +12,7 @@ from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.sticky import StickyLeases
 from holdfast.core.session import Session
+from holdfast.model import Turnstile
 
 from .backends.base import Backend
 from .clocks import Clock
@@ -56,6 +57,16 @@ class Held:
         self.lease = lease
         self.token = claim_state.token
         self.lost_at: float | None = None
+
+
+class _Session(Session):
+    """A session that notes each turnstile it uses, so that the checks know where to look."""
+
+    turnstiles: dict[str, Turnstile]
+
+    def new_claim_state(self, turnstile: Turnstile, *args: Any, **options: Any) -> ClaimState:
+        self.turnstiles[turnstile.address] = turnstile
+        return super().new_claim_state(turnstile, *args, **options)
 
 
 class Host:
@@ -122,9 +133,10 @@ class Host:
         self.process = process = Process()
         self.held, self.exposed, self.memory = {}, {}, {}
         environment.restarted(self.index)
-        link = self.backend.link(self.index, self.clock, self.random, process, f"{self.name}.{self.starts}")
+        engine, link = self.backend.connect(self.index, self.clock, self.random, process, f"{self.name}.{self.starts}")
         self.runtime = SimulatedRuntime(environment.scheduler, process, self.clock, link, self.random)
-        self.session = Session(self.backend.engine(), self.runtime, patience_s=self.plan.patience_s, owner=self.name)
+        self.session = _Session(engine, self.runtime, patience_s=self.plan.patience_s, owner=self.name)
+        self.session.turnstiles = environment.turnstiles
 
     def kill(self) -> None:
         """Kill the process, and record the end of its leases."""

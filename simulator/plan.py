@@ -90,6 +90,10 @@ class Plan:
         few = 2 + self.seed % 3
         return ((few, few), (few, few + 2), (few, few), (few + 2, few))[self.seed // 3 % 4]
 
+    def has(self, *kinds: str) -> bool:
+        """Return whether the run has a fault of one of these kinds."""
+        return any(fault.kind in kinds for fault in self.faults)
+
     @property
     def calm_at(self) -> float:
         """The time at which the last fault is healed."""
@@ -110,6 +114,8 @@ class Plan:
 
 OF_HOSTS = ("pause", "kill", "lose", "double", "cut there", "cut back", "mute", "deaf", "interrupt", "wall")
 WILD = ("suspend", "drift")
+FORGETS = ("forget", "failover")
+STEPS = ("wall", "step back")
 KEY_COUNTS = (1, 1, 1, 2, 3)
 
 
@@ -155,8 +161,8 @@ def make(
     faults = [_fault(random, kinds, hosts, servers, lasts_s, ttl_s) for _ in range(count)]
     # A server that has lost its data derives new fencing tokens from its wall clock. So that clock must not
     # be set back in such a run.
-    if any(fault.kind == "forget" for fault in faults):
-        faults = [fault for fault in faults if not (fault.kind == "wall" and fault.on <= SERVER)]
+    if any(fault.kind in FORGETS for fault in faults):
+        faults = [fault for fault in faults if not (fault.kind in STEPS and fault.on <= SERVER)]
     if tame and faults and evictions:
         # Add evictions only if there are other faults, so that some runs remain completely fault-free.
         faults += _evictions(Random(f"{protocol}:{seed}:evictions"), evictions, lasts_s, ttl_s)
@@ -204,7 +210,9 @@ def _fault(
             size = random.choice((0.1, 0.3, 0.6))
         case "wall":
             for_s, size = 0.0, random.choice((-3600.0, -5.0, 5.0, 3600.0))
-        case "interrupt" | "hang up" | "evict":
+        case "step back":
+            for_s, size = 0.0, -random.choice((3600.0, 5.0, ttl_s * random.random()))
+        case "interrupt" | "hang up":
             for_s = 0.0
         case "drift" | "server drift":
             size = random.choice((0.1, 0.5, 0.9, 1.1, 3.0))

@@ -1,64 +1,98 @@
-"""The table of workloads that the simulator can run, such as locks, semaphores and elections.
+"""What the simulator runs: each workload on each engine that has what it needs.
 
-Each is listed under its protocol name, which is used to select it on the command line.
+Such a pair is a protocol. Its name is ``WORKLOAD@ENGINE``, or the workload's alone for the engine in memory.
 """
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
+from .backends.base import Backend
+from .backends.documents import Documents
+from .backends.memory import Memory
+from .backends.quorum_nodes import Quorum
+from .backends.redis import Redis, RedisLayout1
+from .backends.store_nodes import CacheNodes, ListedNodes, StoreNodes
 from .evictor import EVICTIONS
 from .plan import Plan, make
 from .workloads.base import Workload
-from .workloads.cells import Cells, DocumentCells, QuorumCells
+from .workloads.cells import Cells
 from .workloads.elections import Election
 from .workloads.groups import Group
-from .workloads.locks import DocumentLock, Lock, QuorumLock, ReadWrite, Semaphore
+from .workloads.locks import Lock, ReadWrite, Semaphore
 from .workloads.partitions import Partitions
 from .workloads.sticky_locks import Sticky
 from .workloads.store_caches import StoreCache
-from .workloads.store_counters import StoreCounter, StrictCounter
+from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
 from .workloads.stores import Store, StoreList
 
-KINDS: dict[str, type[Workload]] = {
-    kind.protocol: kind
-    for kind in (
-        Lock,
-        Semaphore,
-        ReadWrite,
-        Election,
-        Cells,
-        Sticky,
-        Group,
-        Partitions,
-        QuorumLock,
-        QuorumCells,
-        DocumentLock,
-        DocumentCells,
-        Store,
-        StoreCache,
-        StoreList,
-        StoreCounter,
-        StrictCounter,
-    )
-}
+
+class Kind(NamedTuple):
+    """A workload, and the backend that it runs on."""
+
+    workload: type[Workload]
+    backend: type[Backend]
+
+
+RECIPES: tuple[type[Workload], ...] = (
+    Lock,
+    Semaphore,
+    ReadWrite,
+    Election,
+    Cells,
+    Sticky,
+    Group,
+    Partitions,
+)
+
+BACKENDS: tuple[type[Backend], ...] = (
+    Memory,
+    Redis,
+    RedisLayout1,
+    Quorum,
+    Documents,
+)
+
+STORES = (
+    Kind(Store, StoreNodes),
+    Kind(StoreCache, CacheNodes),
+    Kind(StoreList, ListedNodes),
+    Kind(StoreCounter, ReliableNodes),
+    Kind(StrictCounter, StoreNodes),
+)
+
+KINDS: dict[str, Kind] = {
+    workload.protocol if backend is Memory else f"{workload.protocol}@{backend.name}": Kind(workload, backend)
+    for backend in BACKENDS
+    for workload in RECIPES
+    if workload.runs_on(backend.capabilities)
+} | {kind.workload.protocol: kind for kind in STORES}
+
 PROTOCOLS = tuple(KINDS)
+WORKLOADS = tuple(dict.fromkeys(kind.workload.protocol for kind in KINDS.values()))
+ENGINES = tuple(dict.fromkeys(kind.backend.name for kind in KINDS.values()))
+
+KINDS |= {
+    "quorum": KINDS["lock@quorum"],
+    "quorum-cells": KINDS["cells@quorum"],
+    "documents": KINDS["lock@documents"],
+    "document-cells": KINDS["cells@documents"],
+}
 
 
 def plan_of(protocol: str, seed: int) -> Plan:
-    """Generate the settings and faults for one simulated run of the workload ``protocol``,
-    from the random seed ``seed``.
-    """
-    kind = KINDS[protocol]
-    backend = kind.backend
+    """Return the settings and faults that a seed draws for a protocol."""
+    workload, backend = KINDS[protocol]
     plan = make(
         protocol,
         seed,
-        most_rounds=min(kind.most_rounds, backend.most_rounds),
+        most_rounds=min(workload.most_rounds, backend.most_rounds),
         nodes=backend.nodes,
-        ttls_s=kind.ttls_s or backend.ttls_s,
-        tasks=kind.tasks,
-        round_s=kind.round_s,
+        ttls_s=workload.ttls_s or backend.ttls_s,
+        tasks=workload.tasks,
+        round_s=workload.round_s,
         server_faults=backend.faults,
         wild_server_faults=backend.wild_faults,
         evictions=EVICTIONS if backend.leases else (),
     )
-    return kind.fitted(plan)
+    return workload.fitted(plan)

@@ -9,6 +9,7 @@ import json
 import multiprocessing
 import os
 import signal
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -118,13 +119,16 @@ def _counted(protocols: Sequence[str], seeds: range, jobs: int, reach: bool) -> 
     if jobs == 1 or len(chunks) == 1:
         yield from (count(*chunk) for chunk in chunks)
         return
-    with multiprocessing.get_context("fork" if hasattr(os, "fork") else "spawn").Pool(jobs, _leave_ctrl_c) as pool:
+    with multiprocessing.get_context("fork" if hasattr(os, "fork") else "spawn").Pool(jobs, _begin_worker) as pool:
         yield from pool.imap_unordered(_count_chunk, chunks)
+        pool.close()
+        pool.join()
 
 
-def _leave_ctrl_c() -> None:
-    """Ignore Ctrl-C in a worker process. The main process handles it, and ends the workers."""
+def _begin_worker() -> None:
+    """Leave Ctrl-C to the main process. When that ends the worker, exit in order, so that real servers are stopped."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 
 
 def _count_chunk(chunk: tuple[str, Sequence[int], bool]) -> Tally:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from holdfast.lab.checkers import Verdict, orphans
 from holdfast.lab.history import VERSION, Event, by_time, to_line
 
+from .backends.base import Backend
 from .checks import evicted
 from .environment import Environment
 from .host import Host
@@ -61,11 +62,11 @@ class Simulation:
     ``workload`` defines what the clients do. ``plan`` says which faults happen, and when.
     """
 
-    def __init__(self, plan: Plan, workload: Workload) -> None:
+    def __init__(self, plan: Plan, workload: Workload, backend: type[Backend]) -> None:
         self.plan = plan
         self.workload = workload
-        self.environment = environment = Environment(plan, one_connection=workload.backend.one_connection)
-        self.backend = workload.backend(environment, workload.engine)
+        self.environment = environment = Environment(plan, one_connection=backend.one_connection)
+        self.backend = backend(environment)
         self.hosts = [
             Host(environment, self.backend, index, clock, workload.start)
             for index, clock in enumerate(environment.host_clocks)
@@ -112,7 +113,7 @@ class Simulation:
         verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens]
         # Check that no client got a lock after being evicted from its queue. Skip this check if a server's disk was
         # wiped, because the server may then have forgotten the eviction.
-        if plan.tame and not any(fault.kind == "wipe" for fault in plan.faults):
+        if plan.tame and not plan.has("wipe"):
             verdicts.append(evicted.check(events))
         return Outcome(plan, events, verdicts, ended, self.nemesis.done)
 
@@ -125,6 +126,8 @@ class Simulation:
     def _find_zombies(self) -> None:
         """Report locks that are still stored although their release was confirmed."""
         released = self.environment.released
+        if not released or self.plan.has("failover"):  # a failover may forget a release
+            return
         for address, claim_id, token in self.backend.status():
             self.zombies.checked += 1
             if claim_id in released:
@@ -169,9 +172,9 @@ def quiet() -> Generator[None]:
 
 
 def run(plan: Plan, workload: Workload | None = None) -> Outcome:
-    """Simulate the test scenario ``plan``, and return the results.
-
-    ``workload`` defines what the simulated clients do. If it is None, the workload named by ``plan.protocol`` is used.
-    """
+    """Carry out a plan, and return the results. ``workload`` replaces the one that the plan names."""
+    kind = KINDS[plan.protocol]
     with quiet():
-        return Simulation(plan, workload or KINDS[plan.protocol]()).run()
+        simulation = Simulation(plan, workload or kind.workload(kind.backend), kind.backend)
+        with contextlib.closing(simulation.backend):
+            return simulation.run()

@@ -1,204 +1,93 @@
-"""The kinds of simulated servers that clients can use for their locks, and the code that injects faults into them.
-
-A backend is either a single server, or several servers that grant locks by majority vote.
-"""
+"""What the simulator needs from a kind of engine, and the faults that any server can have."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from random import Random
 from typing import Any, ClassVar, Protocol
 
-from holdfast.engines.memory import MemoryEngine
-from holdfast.model import Turnstile
+from holdfast.contract import Capabilities
+from holdfast.model import Snapshot
 
 from ..clocks import Clock
 from ..environment import Environment
-from ..plan import KEYS, Fault
+from ..plan import Fault
 from ..scheduler import Process
-from .quorum import QuorumLink, SimulatedQuorumEngine
-from .quorum_server import QuorumServer
-from .single_server import MemoryLink, MemoryServer
 
-ClaimStatus = tuple[str, str, int]
-"""A client that holds a lock or waits for it, as a tuple: the lock's address, the request's
-id, and the fencing token.
-"""
+Heal = Callable[[], object]
+"""A function that ends a fault."""
 
 
 class Server(Protocol):
-    """The interface that a simulated server must have so that faults can be injected into it."""
+    """A simulated server that `broken` can inject faults into."""
 
     clock: Clock
     process: Process | None
 
     def cut_signals(self) -> None:
-        """Break all connections on which clients receive notifications."""
+        """Break all connections on which clients receive signals."""
 
 
 class Backend:
-    """The simulated servers of one lock service.
-
-    ``faults`` lists the kinds of server faults that any run may inject. ``wild_faults`` lists those that make leases
-    unsafe, such as a clock that jumps forward. Only some runs inject those.
-    """
+    """The simulated servers of one engine, for one run."""
 
     name: ClassVar[str]
+    capabilities: ClassVar[Capabilities]
     nodes: ClassVar[tuple[int, ...]] = (1,)
-    """The cluster sizes that this backend can be simulated with. Each run picks one at random."""
+    """The numbers of servers from which each run draws one."""
     most_rounds: ClassVar[int] = 3
     ttls_s: ClassVar[tuple[float, ...]] = (0.3, 1.0, 1.0, 3.0, 10.0)
     one_connection: ClassVar[bool]
-    """True if a client uses a single connection to each server, so that its messages arrive in order.
-
-    False if it uses a connection pool, so that they may arrive out of order.
-    """
+    """Whether a client's messages to a server arrive in order. Those of a connection pool do not."""
     faults: ClassVar[tuple[str, ...]]
+    """The faults of servers under which all guarantees hold."""
     wild_faults: ClassVar[tuple[str, ...]]
+    """The faults of servers that can give a lock two holders. Only wild runs have them."""
     leases: ClassVar[bool] = True
-    """Whether this backend grants leases. If so, a simulated fault may remove a lock's holder or waiters by force."""
+    """Whether the backend has turnstiles. The nodes of a store have none."""
+    notice_s: ClassVar[float] = 0.0
+    """How long a waiter may take to learn of its turn because the engine polls, on top of the network's delays."""
 
-    def __init__(self, environment: Environment, engine: type[MemoryEngine]) -> None:
+    def __init__(self, environment: Environment) -> None:
         raise NotImplementedError
 
-    def link(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> Any:
-        """Return a new object through which a simulated client process talks to the servers.
+    @classmethod
+    def require(cls) -> None:
+        """Raise `NotInstalled` if this machine lacks a program that the backend runs."""
 
-        ``host`` is the index of the client's machine. ``clock`` and ``random`` are that machine's clock and random
-        generator. ``inbox`` is the name under which ``process`` receives notifications.
+    def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
+        """Return the engine and the link of a new client process on the machine with the index ``host``."""
+        raise NotImplementedError
+
+    def broken(self, number: int, fault: Fault) -> Heal | None:
+        """Inject a fault into the server with this number. Return None if there is nothing to break."""
+        raise NotImplementedError
+
+    def queues(self) -> Iterable[Snapshot]:
+        """Return what ``look`` would answer now for each of ``environment.turnstiles``, but change nothing.
+
+        A real ``look`` removes expired claims and admits waiters, which would hide the faults that the checks look for.
         """
         raise NotImplementedError
 
-    def engine(self) -> Any:
-        """Return a new engine object for one simulated client."""
+    def cell(self, name: str) -> bytes | None:
+        """Return the value of a cell, and change nothing."""
         raise NotImplementedError
 
-    def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
-        """Inject a fault into a simulated server, and return the function that heals it.
+    def status(self) -> Iterator[tuple[str, str, int]]:
+        """Yield the turnstile's address, the id and the token of each claim that has not expired."""
+        for queue in self.queues():
+            for claim in queue.claims:
+                if claim.remaining_s > 0:
+                    yield f"{queue.kind}:{queue.name}", claim.id, claim.token
 
-        Return None if there is nothing to break.
-        """
-        raise NotImplementedError
-
-    def status(self) -> Iterator[ClaimStatus]:
-        """Yield the lock address, request id and fencing token of each client that holds a lock or waits for one.
-
-        Requests that have expired according to the server's clock are left out.
-        """
-        raise NotImplementedError
-
-    def turnstiles(self) -> list[Turnstile]:
-        """Return the locks from which a simulated operator may remove clients."""
-        return []
+    def close(self) -> None:
+        """Give back what the run took from the real machine."""
 
 
-class Memory(Backend):
-    """A single simulated server that keeps its locks in memory."""
-
-    name = "memory"
-    one_connection = False
-    faults = ("halt", "bounce", "wall", "hang up")
-    wild_faults = ("forget", "evict", "server drift", "server leap")
-
-    def __init__(self, environment: Environment, engine: type[MemoryEngine]) -> None:
-        self._environment = environment
-        (clock,) = environment.server_clocks
-        self.server = MemoryServer(environment.scheduler, clock, environment.random, engine)
-
-    def link(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> MemoryLink:
-        environment = self._environment
-        requests, replies = environment.request_routes[host][0], environment.reply_routes[host][0]
-        return MemoryLink(
-            environment.scheduler, process, clock, self.server, requests, replies, inbox, environment.random
-        )
-
-    def engine(self) -> Any:
-        return self.server.engine
-
-    def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
-        server = self.server
-        match fault.kind:
-            case "bounce" | "forget" if server.process is not None:
-                server.stop()
-                if fault.kind == "forget":
-                    server.forget()
-                return server.start
-            case "wall":
-                server.clock.step_wall(fault.size)
-                return nothing
-            case "evict":
-                server.evict()
-                return nothing
-            case _:
-                return broken(self._environment, server, fault)
-
-    def status(self) -> Iterator[ClaimStatus]:
-        return self.server.status()
-
-    def turnstiles(self) -> list[Turnstile]:
-        return [queue.turnstile for queue in self.server.engine.queues.values()]
-
-
-class Quorum(Backend):
-    """Several independent simulated servers. A client holds a lock once a majority of them has granted it.
-
-    The fault ``wipe`` restarts a server with an empty disk. Only a minority of the servers is ever wiped.
-    """
-
-    name = "quorum"
-    one_connection = True
-    nodes = (3, 3, 3, 5)
-    most_rounds = 2
-    # Waiting clients poll four times a second. Longer leases would only add more polls, and slow down the simulation.
-    ttls_s = (0.3, 0.5, 1.0)
-    faults = ("halt", "bounce", "wipe", "hang up")
-    wild_faults = ("server drift", "server leap")
-
-    def __init__(self, environment: Environment, engine: type[MemoryEngine]) -> None:
-        self._environment = environment
-        self._servers = [
-            QuorumServer(environment.scheduler, clock, environment.random, number)
-            for number, clock in enumerate(environment.server_clocks)
-        ]
-
-    def link(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> QuorumLink:
-        environment = self._environment
-        requests, replies = environment.request_routes[host], environment.reply_routes[host]
-        return QuorumLink(environment.scheduler, process, clock, random, self._servers, requests, replies, inbox)
-
-    def engine(self) -> Any:
-        return SimulatedQuorumEngine()
-
-    def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
-        node = self._servers[number]
-        match fault.kind:
-            case "bounce" | "wipe" if node.process is not None:
-                node.stop()
-                if fault.kind == "wipe":
-                    node.node.forget()
-                return node.start
-            case _:
-                return broken(self._environment, node, fault)
-
-    def status(self) -> Iterator[ClaimStatus]:
-        """Yield the address, holder id and fencing token of each lock that is now held on a majority of the servers."""
-        found = Counter((key, id) for node in self._servers for key, id, _ in node.status())
-        tokens = {(key, id): token for node in self._servers for key, id, token in node.status()}
-        for (key, id), count in found.items():
-            if count > len(self._servers) // 2:
-                yield key, id, tokens[key, id]
-
-    def turnstiles(self) -> list[Turnstile]:
-        return [Turnstile("lock", key, 1) for key in KEYS[: self._environment.plan.keys]]
-
-
-def broken(environment: Environment, server: Server, fault: Fault) -> Callable[[], object] | None:
-    """Inject a generic fault into a simulated server: a pause, dropped connections, a clock jump or clock drift.
-
-    Return a function that ends the fault, or None if the fault does not apply.
-    """
+def broken(environment: Environment, server: Server, fault: Fault) -> Heal | None:
+    """Pause a server, break its connections, or disturb its clock. Return None for any other fault."""
     process, clock = server.process, server.clock
     match fault.kind:
         case "halt" if process is not None and process.backlog is None:
@@ -206,6 +95,8 @@ def broken(environment: Environment, server: Server, fault: Fault) -> Callable[[
             return partial(environment.scheduler.resume, process, environment.random)
         case "hang up":
             server.cut_signals()
+        case "wall" | "step back":
+            clock.step_wall(fault.size)
         case "server leap":
             clock.leap(fault.size)
         case "server drift":
@@ -217,4 +108,4 @@ def broken(environment: Environment, server: Server, fault: Fault) -> Callable[[
 
 
 def nothing() -> None:
-    """Do nothing. This serves as the undo function for a fault that needs no undoing, such as a dropped connection."""
+    """End a fault that needs no ending, such as a broken connection."""

@@ -22,16 +22,15 @@ from holdfast.engines.document.names import inbox_key
 from holdfast.engines.document.steps import Call, Pause, Steps, WriteTurn
 from holdfast.engines.document.store import Document
 from holdfast.engines.document.stores.memory import MemoryStore
-from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import Turnstile
 
 from ..clocks import EPOCH_S, Clock
 from ..environment import Environment as World
 from ..network import Route
-from ..plan import KEYS, Fault
+from ..plan import Fault
 from ..scheduler import Process, Scheduler, Task, Wake, suspended
-from .base import Backend, ClaimStatus, broken
+from .base import Backend, broken
 
 T = TypeVar("T")
 
@@ -97,7 +96,7 @@ class DocumentServer:
             assert document is not None
             yield json.loads(document.text)
 
-    def status(self) -> Iterator[ClaimStatus]:
+    def status(self) -> Iterator[tuple[str, str, int]]:
         """Yield the address, id and token of each client that holds a lock or waits for one."""
         for queue in self.queues():
             for claim in queue.get("claims", ()):
@@ -280,23 +279,22 @@ class Documents(Backend):
     """
 
     name = "documents"
+    capabilities = DocumentEngine(MemoryStore()).capabilities
     one_connection = False
     faults: ClassVar[tuple[str, ...]] = ("halt", "bounce", "hang up")
     wild_faults: ClassVar[tuple[str, ...]] = ("server drift", "server leap")
 
-    def __init__(self, environment: World, engine: type[MemoryEngine]) -> None:
+    def __init__(self, environment: World) -> None:
         self._environment = environment
         (clock,) = environment.server_clocks
         seed = environment.plan.seed
         self.server = DocumentServer(environment.scheduler, clock, tells_time=seed % 2 == 0, waits=seed // 2 % 2 == 0)
 
-    def link(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> DocumentLink:
+    def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         world = self._environment
         routes = world.request_routes[host][0], world.reply_routes[host][0]
-        return DocumentLink(world.scheduler, process, clock, random, self.server, routes, inbox, f"machine {host}")
-
-    def engine(self) -> Any:
-        return DocumentEngine(self.server.store)
+        link = DocumentLink(world.scheduler, process, clock, random, self.server, routes, inbox, f"machine {host}")
+        return DocumentEngine(self.server.store), link
 
     def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
         if fault.kind == "bounce" and self.server.process is not None:
@@ -304,8 +302,5 @@ class Documents(Backend):
             return self.server.start
         return broken(self._environment, self.server, fault)
 
-    def status(self) -> Iterator[ClaimStatus]:
+    def status(self) -> Iterator[tuple[str, str, int]]:
         return self.server.status()
-
-    def turnstiles(self) -> list[Turnstile]:
-        return [Turnstile("lock", key, 1) for key in KEYS[: self._environment.plan.keys]]

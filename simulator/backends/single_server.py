@@ -1,23 +1,26 @@
-"""A simulated lock server that keeps its data in memory, and the connections of its clients."""
+"""An engine on one server: the simulated process, the wire to each client, and failovers.
+
+What a request does is up to the backend. After a failover its data exists in several numbered *copies*: that of the
+primary, and that of a former primary which some hosts still reach.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
-from holdfast.contract import Deliver, Request
-from holdfast.engines.memory import MemoryEngine
+from holdfast.contract import Deliver
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
-from holdfast.model import Signal, Turnstile
+from holdfast.model import CHANGED, Signal, Turnstile
 
 from ..clocks import Clock
+from ..environment import Environment
 from ..network import Route
-from ..scheduler import Process, Scheduler, Task, Wake, suspended
-
-T = TypeVar("T")
+from ..plan import Fault
+from ..scheduler import Process, Task, Wake, suspended
+from .base import Backend, Heal, broken
 
 RETRY_S, RETRY_MOST_S = 0.1, 1.0
 """The initial and the maximum pause, in seconds, between a client's attempts to resubscribe to
@@ -40,16 +43,61 @@ class Failure:
         self.error = error
 
 
-class MemoryServer:
-    """A simulated server that keeps its locks in memory, and has a clock of its own."""
+_LATE = object()
 
-    def __init__(self, scheduler: Scheduler, clock: Clock, random: Random, make: type[MemoryEngine]) -> None:
-        self.engine = make(clock.now, lambda: clock.wall() * 1e6)
-        self.clock = clock
+
+class SingleServer(Backend):
+    """A backend with one server. Subclasses keep the data, and implement `restart`, `forget` and `replicate`.
+
+    ``forget`` is a restart without the data. In a ``failover``, a replica that stopped following when the fault began
+    takes over, while some hosts or all reach the old primary until the fault ends. Their writes are then lost.
+    Cells survive both: they stand for data in another database, which has not failed.
+    """
+
+    one_connection = False
+
+    def __init__(self, environment: Environment) -> None:
+        self.environment = environment
+        (self.clock,) = environment.server_clocks
         self.process: Process | None = Process()  # None while the server is stopped
-        self.links: dict[MemoryLink, None] = {}
-        self._scheduler = scheduler
-        self._random = random
+        self.links: dict[Wire, None] = {}
+        self.inboxes: dict[str, Deliver] = {}
+        self.watchers: dict[str, set[str]] = {}
+        """The inboxes that watch each turnstile, by its address."""
+        self.primary = 0
+        self.serving = 0
+        """The copy on which the present request is executed."""
+        self._strayed: dict[int, int] | None = None  # during a failover: the former primary, for each host on it
+
+    def restart(self) -> None:
+        """Drop what a restart loses although the data is on disk."""
+
+    def forget(self) -> None:
+        """Delete the turnstiles, tombstones and last token of the primary."""
+        raise NotImplementedError
+
+    def replicate(self, source: int, target: int) -> None:
+        """Create the copy ``target`` from the copy ``source``."""
+        raise NotImplementedError
+
+    def copy_of(self, host: int) -> int:
+        """Return the copy that a host reaches now."""
+        return self._strayed.get(host, self.primary) if self._strayed else self.primary
+
+    def execute(self, host: int, do: Callable[[], Any]) -> Any:
+        """Execute the request of a host."""
+        self.serving = self.copy_of(host)
+        return do()
+
+    def signal(self, inbox: str, signal: Signal) -> None:
+        """Send a signal to a client, if it listens."""
+        if deliver := self.inboxes.get(inbox):
+            deliver(signal)
+
+    def announce(self, address: str) -> None:
+        """Tell the clients that watch a turnstile that it has changed."""
+        for inbox in sorted(self.watchers.get(address, ())):
+            self.signal(inbox, Signal(CHANGED, address))
 
     def serve(self, call: tuple[Callable[[], Any], Route, Process, Wake]) -> None:
         """Execute a request, and send the reply."""
@@ -66,65 +114,60 @@ class MemoryServer:
         with contextlib.suppress(HoldfastError):
             call[0]()
 
-    def status(self) -> Iterator[tuple[str, str, int]]:
-        """Yield the address, id and token of each client that holds a lock or waits for one."""
-        now = self.clock.now()
-        for address, queue in self.engine.queues.items():
-            for id, entry in queue.claims.items():
-                if entry.ends_at > now:
-                    yield address, id, entry.token
-
     # -- faults
 
+    def broken(self, number: int, fault: Fault) -> Heal | None:
+        match fault.kind:
+            case "bounce" | "forget" if self.process is not None:
+                self.environment.scheduler.kill(self.process)
+                self.process = None
+                self.cut_signals()
+                self.restart()
+                if fault.kind == "forget":
+                    self.forget()
+                return self._start
+            case "failover" if self._strayed is None:
+                return self._fail_over(fault)
+            case _:
+                return broken(self.environment, self, fault)
+
     def cut_signals(self) -> None:
-        """Break all connections for notifications. Each client notices that some time later."""
-        self.engine.inboxes.clear()
-        self.engine.watchers.clear()
+        """Break all connections for signals. Each client notices that some time later."""
+        self.inboxes.clear()
+        self.watchers.clear()
         for link in list(self.links):
-            link.connection_lost(NOTICED_S * (0.5 + self._random.random()))
+            link.connection_lost(NOTICED_S * (0.5 + self.environment.random.random()))
 
-    def stop(self) -> None:
-        """Stop the server. Its data is kept."""
-        if self.process is not None:
-            self._scheduler.kill(self.process)
-            self.process = None
-            self.cut_signals()
+    def _start(self) -> None:
+        self.process = Process()
 
-    def start(self) -> None:
-        """Start the server, if it is stopped."""
-        if self.process is None:
-            self.process = Process()
+    def _fail_over(self, fault: Fault) -> Heal:
+        old, self.primary = self.primary, self.primary + 1
+        self.replicate(old, self.primary)
+        # The fault's time serves as random bits, so that a shrunk plan strays the same hosts.
+        bits = int(fault.at * 1e6)
+        hosts = range(self.environment.plan.hosts + 1)
+        self._strayed = {host: old for host in hosts if bits >> 2 + host & 1 or not bits & 3}
+        self.cut_signals()
+        return self._end_failover
 
-    def forget(self) -> None:
-        """Simulate data loss by deleting all locks and resetting the fencing token counter.
-
-        The values that the locks protect are kept. They stand for data in a separate database, which has not failed.
-        """
-        engine = self.engine
-        engine.last_token = 0
-        engine.queues.clear()
-        engine.tombstones.clear()
-
-    def evict(self) -> None:
-        """Take a lock away from a random holder."""
-        engine = self.engine
-        held = [(queue, entry) for queue in engine.queues.values() for entry in queue.claims.values() if entry.admitted]
-        if held:
-            queue, entry = self._random.choice(held)
-            engine.leave(queue.turnstile, entry.claim.id, True).body()
+    def _end_failover(self) -> None:
+        self._strayed = None
+        self.cut_signals()
 
 
-class MemoryLink:
-    """The connections of one simulated client process to its server."""
+class Wire:
+    """The connections of one client process to a `SingleServer`, for requests and for signals."""
 
-    def __init__(self, scheduler: Scheduler, process: Process, clock: Clock, server: MemoryServer,
-                 request_route: Route, reply_route: Route, inbox: str, random: Random) -> None:  # fmt: skip
+    def __init__(self, server: SingleServer, host: int, clock: Clock, process: Process, inbox: str) -> None:
+        environment = server.environment
+        self.host = host
         self.inbox = inbox
-        self.request_route = request_route
-        self.reply_route = reply_route
-        self._scheduler = scheduler
+        self.request_route = environment.request_routes[host][0]
+        self.reply_route = environment.reply_routes[host][0]
+        self._scheduler = environment.scheduler
         self._process = process
-        self._random = random.random
+        self._random = environment.random.random
         self._clock = clock
         self._server = server
         self._deliver: Deliver | None = None
@@ -132,22 +175,7 @@ class MemoryLink:
         self._watched: dict[str, Turnstile] = {}
         self._reconnecting = False
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
-        return request.parse(await self._send(request.op, request.body, timeout_s))
-
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        if not requests:
-            return []
-        try:
-            outcomes = await self._send(requests[0].op, partial(_each, requests), timeout_s)
-        except (OutcomeUnknown, Unavailable) as error:
-            return [error] * len(requests)
-        return [
-            outcome if isinstance(outcome, Exception) else request.parse(outcome)
-            for request, outcome in zip(requests, outcomes, strict=True)
-        ]
-
-    async def _send(self, op: str, do: Callable[[], Any], timeout_s: float) -> Any:
+    async def send(self, op: str, do: Callable[[], Any], timeout_s: float) -> Any:
         """Send a request to the simulated server, which executes it by calling ``do``. Return the result.
 
         Raises `OutcomeUnknown` if no reply arrives within ``timeout_s``. ``op`` names the request in that error.
@@ -159,7 +187,7 @@ class MemoryLink:
             scheduler.at(scheduler.now + REFUSED_S, process, wake, Failure(Unavailable("connection refused")))
         else:
             self._clock.at(self._clock.now() + timeout_s, process, wake, _LATE)
-            call = (do, self.reply_route, process, wake)
+            call = (partial(server.execute, self.host, do), self.reply_route, process, wake)
             if request_route.is_doubled():
                 for delay_s in (request_route.delay_s(), timeout_s * 2 * self._random()):
                     scheduler.at(scheduler.now + delay_s, serving, server.serve_without_reply, call)
@@ -177,7 +205,7 @@ class MemoryLink:
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         if self._deliver is not None:
             return False
-        await self._send("listen", partial(self._subscribe, deliver), timeout_s)
+        await self.send("listen", partial(self._subscribe, deliver), timeout_s)
         self._resync = resync
         new = self._deliver is None
         self._deliver = deliver
@@ -186,23 +214,23 @@ class MemoryLink:
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         self._watched[turnstile.address] = turnstile
-        await self._send("watch", partial(self._watch, [turnstile.address]), timeout_s)
+        await self.send("watch", partial(self._watch, [turnstile.address]), timeout_s)
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         self._watched.pop(turnstile.address, None)
-        self._server.engine.watchers.get(turnstile.address, set()).discard(self.inbox)
+        self._server.watchers.get(turnstile.address, set()).discard(self.inbox)
 
     def _subscribe(self, deliver: Deliver) -> bool:
         """Register this client for notifications on the simulated server. Each one will be passed
         to the callback ``deliver``.
         """
-        self._server.engine.inboxes[self.inbox] = partial(self._publish, deliver)
+        self._server.inboxes[self.inbox] = partial(self._publish, deliver)
         return True
 
     def _publish(self, deliver: Deliver, signal: Signal) -> None:
-        """Send the notification ``signal`` over the simulated network. On arrival, it is passed to the
-        client's callback ``deliver``.
-        """
+        """Send a signal over the network, unless it comes from a primary that this client does not reach."""
+        if self._server.copy_of(self.host) != self._server.serving:
+            return
         self.reply_route.carry(self._process, deliver, signal)
         if self.reply_route.is_doubled():
             self.reply_route.carry(self._process, deliver, signal)
@@ -210,7 +238,7 @@ class MemoryLink:
     def _watch(self, addresses: Sequence[str]) -> bool:
         """Subscribe this client to changes in the holders and waiters of each lock in ``addresses``."""
         for address in addresses:
-            self._server.engine.watchers.setdefault(address, set()).add(self.inbox)
+            self._server.watchers.setdefault(address, set()).add(self.inbox)
         return True
 
     def connection_lost(self, noticed_in_s: float) -> None:
@@ -238,25 +266,11 @@ class MemoryLink:
         pause_s = RETRY_S
         while True:
             try:
-                await self._send("listen", partial(self._subscribe, self._deliver), 1.0)
+                await self.send("listen", partial(self._subscribe, self._deliver), 1.0)
                 if self._watched:
-                    await self._send("watch", partial(self._watch, list(self._watched)), 1.0)
+                    await self.send("watch", partial(self._watch, list(self._watched)), 1.0)
                 break
             except (OutcomeUnknown, Unavailable):
                 await self._scheduler.rest(pause_s)
                 pause_s = min(2 * pause_s, RETRY_MOST_S)
         self._resync()
-
-
-def _each(requests: Sequence[Request[Any]]) -> list[Any]:
-    """Execute several requests on the server, and return a result or an error for each."""
-    outcomes: list[Any] = []
-    for request in requests:
-        try:
-            outcomes.append(request.body())
-        except HoldfastError as error:
-            outcomes.append(error)
-    return outcomes
-
-
-_LATE = object()

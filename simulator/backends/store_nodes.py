@@ -59,7 +59,7 @@ class StoreNodes(Backend):
     how many must answer a read.
     """
 
-    def __init__(self, environment: Environment, engine: type[MemoryEngine]) -> None:
+    def __init__(self, environment: Environment) -> None:
         self.environment = environment
         clocks = environment.server_clocks
         random = Random(f"{environment.plan.seed}:nodes")
@@ -90,17 +90,11 @@ class StoreNodes(Backend):
             self.servers[name].node.do(JoinStore(map.origin, markers.SERVING, new_incarnation(name)))
         return map
 
-    def link(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> StoreClient:
+    def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         self.clients[host] = client = StoreClient(
             self.environment, self.servers, self.cell, self.known, host, clock, random, process, inbox
         )
-        return client
-
-    def engine(self) -> Any:
-        """Return a placeholder lock engine. Every simulated client must have one, but tests
-        of the store never use it.
-        """
-        return MemoryEngine()
+        return MemoryEngine(), client  # each host has a session, though a store uses none
 
     def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
         server = list(self.servers.values())[number]

@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, ClassVar, cast
 
+from holdfast.contract import Capabilities
 from holdfast.core import cell as cells
 from holdfast.core.cell import CellOpening
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.waiting import Strategy
-from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from holdfast.hooks.event import LeaseLife
 from holdfast.lab.checkers import Verdict, admission, fairness, linearizable, progress, tokens, writes
 from holdfast.lab.history import Event
 from holdfast.model import Claim, Turnstile
 
-from ..backends.base import Backend, Memory
+from ..backends.base import Backend
 from ..checks import peace
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
@@ -33,9 +33,8 @@ class Workload:
     """
 
     protocol: ClassVar[str]
-    engine: type[MemoryEngine] = MemoryEngine
-    backend: ClassVar[type[Backend]] = Memory
     fair: ClassVar[bool] = True
+    """Whether claims are admitted in the order of their arrival, on an engine that is fair."""
     tasks: ClassVar[tuple[int, ...]] = (1, 2, 3)
     """The choices for the number of concurrent tasks on each simulated machine. Each run picks one at random.
 
@@ -59,6 +58,14 @@ class Workload:
 
     This gives the server time to remove released locks, and gives watching clients time to notice.
     """
+
+    def __init__(self, backend: type[Backend]) -> None:
+        self.backend = backend
+
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        """Return whether an engine has what this workload needs."""
+        return True
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
@@ -159,7 +166,7 @@ class Workload:
             verdicts += [admission.check(events), writes.check(events)]
             if peace.is_peaceful(plan):
                 verdicts.append(peace.check(events))
-            if self.fair:
+            if self.fair and self.backend.capabilities.fair:
                 verdicts.append(fairness.check(events))
         return verdicts
 

@@ -5,7 +5,7 @@ Clients also try to write after they have lost the right to do so, for example a
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import Any
 
 from holdfast.core import cell as cells
 from holdfast.core.locks import lease as leases
@@ -13,8 +13,6 @@ from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.errors import HoldfastError
 from holdfast.model import Turnstile
 
-from ..backends.base import Quorum
-from ..backends.documents import Documents
 from ..host import Host
 from ..plan import Plan
 from .base import OpenedCell, Workload, acquire_lease, increment, number, open_cell, release_lease
@@ -27,8 +25,14 @@ class Cells(Workload):
     """
 
     protocol = "cells"
-    versions: ClassVar[bool] = True
-    """Whether reads record the stored value's version number, so that the linearizability check verifies it too."""
+
+    @property
+    def versions(self) -> bool:
+        """Whether the versions that reads return are checked. A quorum raises the fence before the version."""
+        return self.backend.name != "quorum"
+
+    def facts(self, plan: Plan) -> dict[str, Any]:
+        return {**super().facts(plan), "stepwise": not self.versions}
 
     async def round(self, host: Host) -> bool:
         plan, random = host.plan, host.random.random
@@ -51,29 +55,6 @@ class Cells(Workload):
                 if random() < 0.4:
                     await read_cell(host, turnstile.address, self.versions)
         return await release_lease(host, held)
-
-
-class DocumentCells(Cells):
-    """A simulated workload in which clients write a lock-protected value that is kept in a document database."""
-
-    protocol = "document-cells"
-    backend = Documents
-
-
-class QuorumCells(Cells):
-    """A simulated workload in which clients write a lock-protected value that is replicated on several servers.
-
-    A new lock holder takes over the value in two steps. It first blocks writes by earlier holders, and then picks the
-    newest copy. A read can happen between these steps, so the version numbers that reads return are not checked.
-    """
-
-    protocol = "quorum-cells"
-    versions = False
-    backend = Quorum
-    fair = False
-
-    def facts(self, plan: Plan) -> dict[str, Any]:
-        return {**super().facts(plan), "stepwise": True}
 
 
 async def read_cell(host: Host, cell: str, versions: bool) -> None:

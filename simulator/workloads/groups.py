@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from holdfast.contract import Capabilities
 from holdfast.core.groups import group as groups
 from holdfast.core.groups.failure_detector import THRESHOLD
 from holdfast.core.groups.roster import Member
@@ -36,6 +37,10 @@ class Group(Workload):
     fair = False
     ttls_s = (1.0, 1.0, 3.0)  # Watchers poll several times per TTL, so shorter TTLs would make the simulation slow.
     settle_s = LOOK_S + 2.0
+
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        return engine.groups
 
     def capacity(self, plan: Plan) -> int:
         return UNBOUNDED

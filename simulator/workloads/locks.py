@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+from holdfast.contract import Capabilities
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Strategy
 from holdfast.model import UNBOUNDED, Turnstile
 
-from ..backends.base import Quorum
-from ..backends.documents import Documents
 from ..host import Held, Host
 from ..plan import Plan
 from .base import Workload, acquire_lease, do_work, increment, open_cell, release_lease
@@ -44,24 +43,6 @@ class Lock(Workload):
         return await release_lease(host, held)
 
 
-class QuorumLock(Lock):
-    """A simulated workload in which clients increment counters under a lock that a majority of servers must grant.
-
-    Each server has its own clock, and can fail independently.
-    """
-
-    protocol = "quorum"
-    backend = Quorum
-    fair = False
-
-
-class DocumentLock(Lock):
-    """A simulated workload in which clients increment counters under a lock that is stored in a document database."""
-
-    protocol = "documents"
-    backend = Documents
-
-
 class Semaphore(Workload):
     """A simulated workload in which clients take different numbers of permits from a semaphore.
 
@@ -69,6 +50,10 @@ class Semaphore(Workload):
     """
 
     protocol = "semaphore"
+
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        return engine.weighted
 
     def capacity(self, plan: Plan) -> int:
         return max(plan.permits)
@@ -90,6 +75,10 @@ class ReadWrite(Workload):
     """A simulated workload with a read-write lock: clients read together, and sometimes one writes alone."""
 
     protocol = "rwlock"
+
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        return engine.weighted
 
     def capacity(self, plan: Plan) -> int:
         return UNBOUNDED

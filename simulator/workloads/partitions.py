@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from holdfast.contract import Capabilities
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.groups.watch import LOOK_S
 from holdfast.core.locks.lease import LeaseBase
@@ -20,7 +21,6 @@ from holdfast.lab.checkers import Verdict, owners
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, Turnstile
 
-from ..backends.base import Memory
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
 from .base import Workload
@@ -140,6 +140,10 @@ class Partitions(Workload):
     round_s = LEAST_STAY_S
     settle_s = LOOK_S + RANKS * RANK_S + 2.0
 
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        return engine.groups
+
     async def round(self, host: Host) -> bool:
         plan, random = host.plan, host.random.random
         member, id, key = Member(host), host.new_id(), group(plan).address
@@ -191,11 +195,9 @@ class Partitions(Workload):
                 stay |= {member.share.member_id: member for member in host.memory.get("stays", ())}
         if not stay:
             return [verdict]
-        backend = hosts[0].backend
-        assert isinstance(backend, Memory)
-        turnstile, cells = group(hosts[0].plan), backend.server.engine.cells
-        cell = cells.get(turnstile.address)
-        assigned = Assignment.load(cell.head.value) if cell and cell.head.value else Assignment.new(turnstile.capacity)
+        turnstile = group(hosts[0].plan)
+        stored = hosts[0].backend.cell(turnstile.address)
+        assigned = Assignment.load(stored) if stored else Assignment.new(turnstile.capacity)
         sizes = [len(assigned.of(id)) for id in stay]
         verdict.checked += 1
         if sum(sizes) != turnstile.capacity or max(sizes) - min(sizes) > 1:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import Any
 
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
 from holdfast.store.maintenance import changes as changes
 
-from ..backends.store_nodes import CacheNodes, StoreNodes
 from ..host import Host
 from ..plan import Plan
 from .stores import Store, change_nodes, new_value, read, write
@@ -22,7 +21,6 @@ class StoreCache(Store):
     """
 
     protocol = "store-cache"
-    backend: ClassVar[type[StoreNodes]] = CacheNodes
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:

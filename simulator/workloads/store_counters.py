@@ -5,14 +5,14 @@ that no increment is lost.
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any, ClassVar
+from typing import Any
 
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
 from holdfast.store.data.record import Record
 from holdfast.store.protocol.register import WriteItem
 
-from ..backends.store_nodes import CacheNodes, StoreNodes
+from ..backends.store_nodes import CacheNodes
 from ..host import Host
 from ..plan import Plan
 from .store_caches import QUICK_S, StoreCache
@@ -41,7 +41,6 @@ class StoreCounter(StoreCache):
     """
 
     protocol = "store-counter"
-    backend: ClassVar[type[StoreNodes]] = ReliableNodes
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
@@ -69,7 +68,6 @@ class StrictCounter(StoreCounter):
     """
 
     protocol = "strict-counter"
-    backend = StoreNodes
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:

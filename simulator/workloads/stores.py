@@ -18,7 +18,7 @@ from holdfast.store.maintenance.mover import DataMover
 from holdfast.store.protocol.register import WriteItem
 
 from ..backends.store_client import StoreClient
-from ..backends.store_nodes import ListedNodes, StoreNodes
+from ..backends.store_nodes import StoreNodes
 from ..host import Host
 from ..plan import KEYS, Plan
 from .base import Workload
@@ -46,7 +46,6 @@ class Store(Workload):
     """
 
     protocol = "store"
-    backend = StoreNodes
     fair = False
     tasks: ClassVar[tuple[int, ...]] = (1, 1, 2)
     round_s = 4.0
@@ -302,7 +301,6 @@ class StoreList(Store):
     """
 
     protocol = "store-list"
-    backend = ListedNodes
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:

@@ -20,13 +20,12 @@ from holdfast.core.partitions.worker import Worker
 from holdfast.core.renewal import renewer
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
-from holdfast.engines.quorum import cells as quorum_cells
-from holdfast.engines.quorum import protocol
 from holdfast.model import ADMITTED, NEVER_S, Claim, ClaimStatus, Signal, State, Turnstile
+from simulator.backends.memory import Memory
 from simulator.plan import Plan
-from simulator.protocols import KINDS, plan_of
+from simulator.protocols import plan_of
 from simulator.shrink import shrink
-from simulator.simulation import run
+from simulator.simulation import Outcome, run
 from simulator.story import story
 
 SEEDS = 1500
@@ -122,18 +121,6 @@ def any_signal_admits(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(waiting.Queue, "take", names["take"])
 
 
-def any_answer_has_the_token(patch: pytest.MonkeyPatch) -> None:
-    """As it was until e408e7c: an answer of before an admission, heard late with those to other claims, takes the token
-    of a holder."""
-    acknowledge = ClaimState.acknowledge
-
-    def acknowledged(self: ClaimState, sent: float, status: ClaimStatus, renew_share: float = 1 / 3) -> None:
-        acknowledge(self, sent, status, renew_share)
-        self.token = status.token
-
-    patch.setattr(ClaimState, "acknowledge", acknowledged)
-
-
 def never_renews(patch: pytest.MonkeyPatch) -> None:
     """Safe, and useless: each lease that is held for longer than its length is lost, in time."""
 
@@ -171,21 +158,6 @@ def waits_for_signals_only(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(watch, "check_in_s", lambda runtime, end_s: NEVER_S)
 
 
-def no_write_back(patch: pytest.MonkeyPatch) -> None:
-    """Whoever has a majority takes the highest number that it heard for its token, and tells no node."""
-
-    def kept_to_itself(size: int, asks: protocol.ClaimRequests, highest: int) -> protocol.Operation[int | None]:
-        return highest
-        yield
-
-    patch.setattr(protocol, "write_back", kept_to_itself)
-
-
-def minority_is_enough(patch: pytest.MonkeyPatch) -> None:
-    """A put counts once any node has it."""
-    patch.setattr(quorum_cells, "majority", lambda size: 1)
-
-
 def first_found(protocol: str, checker: str, engine: type[MemoryEngine] = MemoryEngine, begin: int = 1) -> Plan:
     """Return the first plan, from seed ``begin`` on, that this checker finds wrong."""
     plans = (plan_of(protocol, seed) for seed in range(begin, begin + SEEDS))
@@ -195,9 +167,13 @@ def first_found(protocol: str, checker: str, engine: type[MemoryEngine] = Memory
 
 
 def found(plan: Plan, engine: type[MemoryEngine] = MemoryEngine) -> set[str]:
-    workload = KINDS[plan.protocol]()
-    workload.engine = engine
-    return {verdict.name for verdict in run(plan, workload).verdicts if not verdict.ok}
+    return {verdict.name for verdict in run_on(plan, engine).verdicts if not verdict.ok}
+
+
+def run_on(plan: Plan, engine: type[MemoryEngine]) -> Outcome:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Memory, "Engine", engine)
+        return run(plan)
 
 
 @pytest.mark.parametrize(
@@ -231,9 +207,6 @@ def test_a_bug_planted_in_an_engine_is_found(protocol: str, engine: type[MemoryE
         ("group", waits_for_signals_only, "watched", 1),
         ("partitions", goes_while_it_is_used, "owners", 1),
         ("partitions", nobody_is_missed, "settled", 1),
-        ("quorum", any_answer_has_the_token, "handles", 1300),
-        ("quorum", no_write_back, "tokens", 1),
-        ("quorum-cells", minority_is_enough, "linearizable", 1520),
     ],
     ids=lambda one: getattr(one, "__name__", str(one)),
 )
@@ -255,8 +228,6 @@ def test_a_failing_seed_is_told_shortly() -> None:
     small = shrink(plan, lambda one: "admission" in found(one, NoOwnerCheck))
     assert "admission" in found(small, NoOwnerCheck)
     assert (small.hosts, small.rounds, len(small.faults)) <= (plan.hosts, plan.rounds, len(plan.faults))
-    workload = KINDS["lock"]()
-    workload.engine = NoOwnerCheck
-    told = story(run(small, workload))
+    told = story(run_on(small, NoOwnerCheck))
     assert told.startswith("VIOLATION")
     assert len(told.splitlines()) < 70

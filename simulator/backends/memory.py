@@ -1,0 +1,101 @@
+"""The engine in memory as a server: the model that the other engines are held against."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from random import Random
+from typing import Any, ClassVar, TypeVar
+
+from holdfast.contract import Request
+from holdfast.engines.common.queue_change import QueueChange, QueueTime
+from holdfast.engines.memory import CAPABILITIES, MemoryEngine
+from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
+from holdfast.model import Snapshot
+
+from ..clocks import Clock
+from ..environment import Environment
+from ..scheduler import Process
+from .single_server import SingleServer, Wire
+
+T = TypeVar("T")
+
+
+class Memory(SingleServer):
+    """A server that runs the engine in memory. Its leases follow the monotonic clock, and its tokens the wall clock."""
+
+    name = "memory"
+    capabilities = CAPABILITIES
+    faults = ("halt", "bounce", "wall", "hang up")
+    wild_faults = ("forget", "failover", "failover", "server drift", "server leap")
+    Engine: ClassVar[type[MemoryEngine]] = MemoryEngine
+
+    def __init__(self, environment: Environment) -> None:
+        super().__init__(environment)
+        self._engine = engine = self.Engine(self.clock.now, lambda: self.clock.wall() * 1e6)
+        engine.inboxes, engine.watchers = self.inboxes, self.watchers
+        self._copies = {0: (engine.queues, engine.tombstones, engine.last_token)}
+
+    def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
+        return self._engine, MemoryLink(self, host, clock, process, inbox)
+
+    def execute(self, host: int, do: Callable[[], Any]) -> Any:
+        self._switch_to(self.copy_of(host))
+        return do()
+
+    def _switch_to(self, copy: int) -> None:
+        """Put the data of a copy into the one engine, to which the requests of all clients are bound."""
+        engine = self._engine
+        self._copies[self.serving] = engine.queues, engine.tombstones, engine.last_token
+        engine.queues, engine.tombstones, engine.last_token = self._copies[copy]
+        self.serving = copy
+
+    def forget(self) -> None:
+        self._switch_to(self.primary)
+        self._engine.last_token = 0
+        self._engine.queues.clear()
+        self._engine.tombstones.clear()
+
+    def replicate(self, source: int, target: int) -> None:
+        self._switch_to(source)
+        engine = self._engine
+        self._copies[target] = engine.queues.copy(), engine.tombstones.copy(), engine.last_token
+
+    def queues(self) -> Iterator[Snapshot]:
+        self._switch_to(self.primary)
+        now = self.clock.now()
+        for queue in self._engine.queues.values():
+            yield QueueChange(queue, queue.turnstile, QueueTime(now, now, 0.0)).look()
+
+    def cell(self, name: str) -> bytes | None:
+        return self._engine.read(name, ()).body().value
+
+
+class MemoryLink(Wire):
+    """The link of a client. A request of this engine is a function, which the server calls."""
+
+    async def call(self, request: Request[T], timeout_s: float) -> T:
+        return request.parse(await self.send(request.op, request.body, timeout_s))
+
+    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        if not requests:
+            return []
+        try:
+            outcomes = await self.send(requests[0].op, partial(_each, requests), timeout_s)
+        except (OutcomeUnknown, Unavailable) as error:
+            return [error] * len(requests)
+        return [
+            outcome if isinstance(outcome, Exception) else request.parse(outcome)
+            for request, outcome in zip(requests, outcomes, strict=True)
+        ]
+
+
+def _each(requests: Sequence[Request[Any]]) -> list[Any]:
+    """Execute several requests on the server, and return a result or an error for each."""
+    outcomes: list[Any] = []
+    for request in requests:
+        try:
+            outcomes.append(request.body())
+        except HoldfastError as error:
+            outcomes.append(error)
+    return outcomes

@@ -1,0 +1,139 @@
+"""The Redis engine as it ships: its requests, its resending and its scripts, on a real server in virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from random import Random
+from typing import Any, ClassVar, TypeVar
+
+from holdfast.contract import Request
+from holdfast.engines.redis.async_calls import AsyncRedisCalls
+from holdfast.engines.redis.engine import CAPABILITIES, RedisEngine
+from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, following, parse_signals
+from holdfast.errors import OutcomeUnknown, Unavailable
+from holdfast.model import Snapshot, Turnstile
+
+from ..clocks import Clock
+from ..environment import Environment
+from ..scheduler import Process
+from . import real_redis
+from .real_redis import Database
+from .single_server import SingleServer, Wire
+
+T = TypeVar("T")
+
+URL = "redis://127.0.0.1:1/0"
+"""What the engine takes for its identity. No connection is opened to it."""
+
+_CELLS, _SCRATCH, _COPIES = range(3)
+
+
+class Redis(SingleServer):
+    """A Redis server. It has only the wall clock, so a step forward ends leases early and is a wild fault."""
+
+    name = "redis"
+    capabilities = CAPABILITIES
+    faults = ("halt", "bounce", "step back", "hang up")
+    wild_faults = ("forget", "failover", "failover", "server drift", "server leap")
+    expects_older: ClassVar[bool] = False
+
+    @classmethod
+    def require(cls) -> None:
+        real_redis.require()
+
+    def __init__(self, environment: Environment) -> None:
+        super().__init__(environment)
+        self._database = partial(Database, wall=self.clock.wall, constants={})
+        self._cells, self._scratch = self._database(_CELLS), self._database(_SCRATCH)
+        self._copies = [self._database(_COPIES)]
+        self._reader = RedisEngine(URL, now=self.clock.now, expects_older=self.expects_older)
+        self.channels: dict[bytes, str] = {}
+        """The address of each watched turnstile, by the channel on which its changes are published."""
+
+    def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
+        engine = RedisEngine(URL, now=clock.now, expects_older=self.expects_older)
+        return engine, RedisLink(self, engine, Wire(self, host, clock, process, inbox), clock)
+
+    def execute_commands(self, payload: bytes, count: int) -> list[Any]:
+        """Execute what a client sent, pass on the signals that it caused, and return the replies."""
+        database = self._cells if b"}:cell\r\n" in payload else self._copies[self.serving]
+        replies, published = database.execute(payload, count)
+        for channel, text in published:
+            if address := self.channels.get(channel):
+                self.announce(address)
+            else:
+                for signal in parse_signals(text, None):
+                    self.signal(channel.decode().removeprefix(CHANNELS), signal)
+        return replies
+
+    def restart(self) -> None:
+        self._copies[self.primary].restart()
+        self._cells.restart()
+
+    def forget(self) -> None:
+        self._copies[self.primary].forget()
+
+    def replicate(self, source: int, target: int) -> None:
+        self._copies.append(self._database(_COPIES + target))
+        self._copies[source].copy_to(self._copies[target])
+
+    def queues(self) -> Iterator[Snapshot]:
+        self._copies[self.primary].copy_to(self._scratch, "*}:?")
+        for turnstile in self.environment.turnstiles.values():
+            yield _ask(self._scratch, self._reader.look(turnstile))
+
+    def cell(self, name: str) -> bytes | None:
+        return _ask(self._cells, self._reader.read(name, ())).value
+
+
+class RedisLayout1(Redis):
+    """A Redis server whose clients keep locks in layout 1, as with HOLDFAST_REDIS_LOCK_LAYOUT=1."""
+
+    name = "redis-1"
+    expects_older = True
+
+
+def _ask(database: Database, request: Request[T]) -> T:
+    """Execute a request of a check, outside the simulated network."""
+    body = request.body
+    while True:
+        (reply,), _ = database.execute(body.by_text(), 1)
+        if isinstance(reply, ErrorReply):
+            raise RuntimeError(reply.text)
+        if (body := following(body, reply)) is None:
+            return request.parse(reply)
+
+
+class RedisLink(AsyncRedisCalls):
+    """The link for asyncio, with a simulated connection. The subscription to signals is the wire's."""
+
+    def __init__(self, server: Redis, engine: RedisEngine, wire: Wire, clock: Clock) -> None:
+        super().__init__(clock.now)
+        self._connection = _Connection(server, wire)
+        self._channels, self._engine, self._wire = server.channels, engine, wire
+        self.inbox, self.listen, self.unwatch = wire.inbox, wire.listen, wire.unwatch
+
+    async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
+        self._channels[self._engine.changed_channel(turnstile)] = turnstile.address
+        await self._wire.watch(turnstile, timeout_s)
+
+
+class _Connection:
+    """A connection that carries commands over the simulated network. It returns errors instead of raising them."""
+
+    closed = False
+
+    def __init__(self, server: Redis, wire: Wire) -> None:
+        self._server, self._wire = server, wire
+
+    async def send(self, payload: bytes, timeout_s: float) -> Any:
+        return (await self.exchange(payload, 1, timeout_s))[0]
+
+    send_now = send
+
+    async def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
+        try:
+            return await self._wire.send("a command", partial(self._server.execute_commands, payload, count), timeout_s)
+        except (OutcomeUnknown, Unavailable) as error:
+            return [error] * count
