@@ -8,7 +8,7 @@ from typing import Any
 
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
-from holdfast.model import Turnstile
+from holdfast.model import NEVER_S, Turnstile
 
 from .clocks import EPOCH_S, Clock
 from .network import Route
@@ -39,6 +39,11 @@ class Environment:
         """Data that all simulated clients share directly, like files on a shared disk. Writes are not
         checked against fencing tokens.
         """
+        self.agreement = Verdict("agreement")
+        self.disturbed_until = -NEVER_S
+        """The time at which the last of the faults and slow messages so far is over."""
+        self.hosts: list[Any] = []
+        """The machines that run the workload."""
         self.calm = False
         """Whether all faults are healed, and no more will come."""
         clocks = [
@@ -46,15 +51,19 @@ class Environment:
             for at, rate in enumerate(plan.rates)
         ]
         self.host_clocks, self.server_clocks = clocks[: plan.hosts], clocks[plan.hosts :]
-        route = partial(Route, self.scheduler, self.random, plan.base_s, one_connection)
+        route = partial(Route, self.scheduler, self.random, plan.base_s, one_connection, self.disturb)
         self.request_routes = [[route() for _ in range(plan.nodes)] for _ in range(plan.hosts + 1)]
         self.reply_routes = [[route() for _ in range(plan.nodes)] for _ in range(plan.hosts + 1)]
         self._finished: set[int] = set()
-        self._all_finished = False
+        self.is_finished = False
 
     def note(self, what: str, **fields: Any) -> None:
         """Record an event of the run at the present virtual time."""
         self.events.append({"at": self.scheduler.now, "what": what, **fields})
+
+    def disturb(self, until: float) -> None:
+        """Record that clients and their engine have a reason to disagree, up to the time ``until``."""
+        self.disturbed_until = max(self.disturbed_until, until)
 
     def restarted(self, host: int) -> None:
         """Mark the simulated machine ``host`` as unfinished because it has started a new process.
@@ -69,5 +78,5 @@ class Environment:
         A machine can restart and finish again, but the scheduler is stopped only once.
         """
         self._finished.add(host)
-        if not self._all_finished and len(self._finished) == self.plan.hosts:
-            self.scheduler.stopped = self._all_finished = True
+        if not self.is_finished and len(self._finished) == self.plan.hosts:
+            self.scheduler.stopped = self.is_finished = True

@@ -63,10 +63,16 @@ class _Session(Session):
     """A session that notes each turnstile it uses, so that the checks know where to look."""
 
     turnstiles: dict[str, Turnstile]
+    let_go: set[str]
+    """The ids of the claims that the session has stopped renewing on purpose, without releasing them."""
 
     def new_claim_state(self, turnstile: Turnstile, *args: Any, **options: Any) -> ClaimState:
         self.turnstiles[turnstile.address] = turnstile
         return super().new_claim_state(turnstile, *args, **options)
+
+    def detach(self, claim_state: ClaimState) -> None:
+        self.let_go.add(claim_state.claim.id)
+        super().detach(claim_state)
 
 
 class Host:
@@ -78,7 +84,7 @@ class Host:
     other state belongs to the current process.
     """
 
-    session: Session
+    session: _Session
     runtime: SimulatedRuntime
 
     def __init__(
@@ -136,7 +142,7 @@ class Host:
         engine, link = self.backend.connect(self.index, self.clock, self.random, process, f"{self.name}.{self.starts}")
         self.runtime = SimulatedRuntime(environment.scheduler, process, self.clock, link, self.random)
         self.session = _Session(engine, self.runtime, patience_s=self.plan.patience_s, owner=self.name)
-        self.session.turnstiles = environment.turnstiles
+        self.session.turnstiles, self.session.let_go = environment.turnstiles, set()
 
     def kill(self) -> None:
         """Kill the process, and record the end of its leases."""
@@ -165,20 +171,29 @@ class Host:
         keys = self.plan.keys
         return "x" if keys == 1 else KEYS[int(self.random.random() * keys)]
 
+    def ttl_s(self) -> float:
+        """Return the TTL for a new claim. In some runs all claims have the same."""
+        plan = self.plan
+        return plan.ttl_s if plan.least_ttl_s == plan.ttl_s else self.random.choice((plan.least_ttl_s, plan.ttl_s))
+
     def new_id(self) -> str:
         """Return an id that no other recorded event of the run has."""
         self._number += 1
         return f"{self.name}/{self._number}"
 
-    def own(self, id: str, key: str, claim_state: ClaimState, lease: LeaseBase, *, token: bool = True) -> Held:
-        """Record that the simulated client has acquired a lease."""
+    def own(
+        self, id: str, key: str, claim_state: ClaimState, lease: LeaseBase, *, token: bool = True, **more: Any
+    ) -> Held:
+        """Record that the simulated client has acquired a lease. ``more`` are fields to add or replace."""
         fields: dict[str, Any] = {"token": claim_state.token} if token else {}
         fields["claim"] = claim_state.claim.id
         if not claim_state.renews:
             fields["renews"] = False
         if claim_state.ends_when_unsure:
             fields["ends_when_unsure"] = True
-        self.note("own", key=key, id=id, weight=claim_state.claim.weight, **fields)
+        if claim_state.max_hold_s is not None:
+            fields["max_hold_s"] = claim_state.max_hold_s
+        self.note("own", key=key, id=id, weight=claim_state.claim.weight, **fields | more)
         held = self.held[id] = Held(id, key, claim_state, lease)
         claim_state.on_lost.append(lambda: self._learned_of_loss(held))
         return held

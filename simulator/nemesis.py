@@ -48,6 +48,7 @@ class Nemesis:
         if heal is None:
             return
         self.done += 1
+        self._environment.disturb(fault.until)
         self._environment.note("fault", kind=fault.kind, of=_target(fault), until=fault.until, size=fault.size)
         if fault.for_s:
             self._broken[fault] = heal

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 from typing import Any
 
@@ -16,6 +17,9 @@ About 1 % of the messages take over 13 times the minimum delay. About 0.01 % tak
 LONGEST_S = 20.0
 """The upper limit on the random delay of a simulated network message, in seconds."""
 
+SLOW = 25
+"""A message that takes this many times the minimum delay is a disturbance, like a fault. That is one in 350."""
+
 
 class Route:
     """A one-way network route between two simulated processes.
@@ -24,9 +28,17 @@ class Route:
     other.
     """
 
-    __slots__ = ("_last", "_random", "_scheduler", "base_s", "doubling", "held", "loss")
+    __slots__ = ("_last", "_on_slow", "_random", "_scheduler", "base_s", "doubling", "held", "loss")
 
-    def __init__(self, scheduler: Scheduler, random: Random, base_s: float, one_connection: bool) -> None:
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        random: Random,
+        base_s: float,
+        one_connection: bool,
+        on_slow: Callable[[float], None],
+    ) -> None:
+        self._on_slow = on_slow  # is given the time at which a slow message arrives
         # The arrival time of the last message sent, used to keep messages in order. None if they may be reordered.
         self._last = 0.0 if one_connection else None
         self._scheduler = scheduler
@@ -53,8 +65,10 @@ class Route:
 
     def delay_s(self) -> float:
         """Return a random delay for a message, in seconds."""
-        delay_s: float = self.base_s * (1.0 - self._random()) ** -TAIL
-        return min(LONGEST_S, delay_s)
+        delay_s: float = min(LONGEST_S, self.base_s * (1.0 - self._random()) ** -TAIL)
+        if delay_s > SLOW * self.base_s:
+            self._on_slow(self._scheduler.now + delay_s)
+        return delay_s
 
     def is_doubled(self) -> bool:
         """Return whether the next message is delivered twice."""

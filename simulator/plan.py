@@ -13,6 +13,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from .clocks import DRIFT
+from .constants import Choices, Drawn, draw
 
 SERVER = -1
 """The number that identifies the first server as the target of a simulated fault (in `Fault.on`).
@@ -59,8 +60,12 @@ class Plan:
     hosts: int
     rounds: int
     ttl_s: float
+    least_ttl_s: float
+    """Each claim has this TTL or ``ttl_s``, which is the longer one."""
     work_s: float
     think_s: float
+    idle_until: float
+    """The time before which no host begins the second half of its rounds. It is 0, or hours."""
     patience_s: float
     base_s: float
     nodes: int
@@ -76,6 +81,8 @@ class Plan:
     first, followed by the servers.
     """
     faults: tuple[Fault, ...]
+    constants: Drawn
+    """The constants of the product that have other values in this run."""
 
     def but(self, **changes: Any) -> Plan:
         """Return a copy of this object in which the fields given as keyword arguments are replaced."""
@@ -109,6 +116,7 @@ class Plan:
         fields = json.loads(text)
         fields["faults"] = tuple(Fault(*fault) for fault in fields["faults"])
         fields["rates"] = tuple(fields["rates"])
+        fields["constants"] = tuple(map(tuple, fields["constants"]))
         return cls(**fields)
 
 
@@ -117,61 +125,73 @@ WILD = ("suspend", "drift")
 FORGETS = ("forget", "failover")
 STEPS = ("wall", "step back")
 KEY_COUNTS = (1, 1, 1, 2, 3)
+LEAST_TTL_S = 0.2
+IDLE_SHARE = 0.1
 
 
-def make(
-    protocol: str,
-    seed: int,
-    *,
-    most_rounds: int,
-    nodes: Sequence[int],
-    ttls_s: Sequence[float],
-    tasks: Sequence[int],
-    round_s: float,
-    server_faults: Sequence[str],
-    wild_server_faults: Sequence[str],
-    evictions: Sequence[str],
-) -> Plan:
-    """Generate the settings and faults of one simulated run from the random seed ``seed``.
+class Ranges(NamedTuple):
+    """What a workload and its backend allow a seed to draw."""
 
-    The number of servers is picked from ``nodes``, the number of tasks per client from ``tasks``, and the lease TTL
-    from ``ttls_s``. Each client repeats its workload up to ``most_rounds`` times. ``round_s`` is how long one
-    repetition takes, not counting work and waiting.
+    most_rounds: int
+    nodes: Sequence[int]
+    ttls_s: Sequence[float]
+    tasks: Sequence[int]
+    round_s: float
+    """How long a round takes besides its work and its waiting."""
+    idles: bool
+    server_faults: Sequence[str]
+    wild_server_faults: Sequence[str]
+    evictions: Sequence[str]
+    constants: Choices
 
-    Any run may have faults from ``server_faults``. One run in four may also have faults that make leases unsafe,
-    including those in ``wild_server_faults``. Some of the other runs have faults from ``evictions``, which remove
-    clients from locks by force.
-    """
+
+def make(protocol: str, seed: int, ranges: Ranges) -> Plan:
+    """Return the settings, constants and faults that a seed draws. One run in four is wild."""
     random = Random(f"{protocol}:{seed}")
-    servers = random.choice(nodes)
-    hosts, rounds = random.choice((2, 2, 2, 2, 2, 3, 3, 4)), min(most_rounds, random.choice((1, 1, 1, 2, 2, 3)))
-    ttl_s = random.choice(ttls_s)
-    work_s = ttl_s * random.choice((0.01, 0.1, 0.1, 0.4, 1.0))
-    base_s = min(ttl_s / 100, random.choice((0.0002, 0.001, 0.005, 0.02)))
+    servers = random.choice(ranges.nodes)
+    hosts = random.choice((2, 2, 2, 2, 2, 3, 3, 4))
+    rounds = min(ranges.most_rounds, random.choice((1, 1, 1, 2, 2, 3)))
+    ttl_s = random.choice(ranges.ttls_s)
+    least_ttl_s = max(min(ttl_s, LEAST_TTL_S), ttl_s * random.choice((1.0, 1.0, 0.5, 0.2)))
+    work_s = ttl_s * random.choice((0.01, 0.1, 0.1, 0.4, 1.0, 2.0))
+    base_s = min(least_ttl_s / 100, random.choice((0.0002, 0.001, 0.005, 0.02)))
     tame = random.random() < 0.75
     rates = tuple(_rate(random) for _ in range(hosts + servers))
     think_s = random.choice((0.0, 0.0, work_s, ttl_s))
-    lasts_s = rounds * (hosts * work_s + think_s + 8 * base_s + round_s)
+    lasts_s = rounds * (hosts * work_s + think_s + 8 * base_s + ranges.round_s)
+    kinds = _kinds(random, ranges, tame=tame)
     count = random.choice((0, 1, 2, 2, 3, 4, 6))
-    kinds: list[tuple[str, int | None]] = [(kind, None) for kind in OF_HOSTS]
-    kinds += [(kind, SERVER) for kind in server_faults]
-    if not tame:
-        kinds += [(kind, None) for kind in WILD] * 3
-        kinds += [(kind, SERVER) for kind in wild_server_faults] * 3
     faults = [_fault(random, kinds, hosts, servers, lasts_s, ttl_s) for _ in range(count)]
-    # A server that has lost its data derives new fencing tokens from its wall clock. So that clock must not
-    # be set back in such a run.
+    # A server that has lost data takes its next tokens from its wall clock, which therefore must not be set back.
     if any(fault.kind in FORGETS for fault in faults):
         faults = [fault for fault in faults if not (fault.kind in STEPS and fault.on <= SERVER)]
-    if tame and faults and evictions:
-        # Add evictions only if there are other faults, so that some runs remain completely fault-free.
-        faults += _evictions(Random(f"{protocol}:{seed}:evictions"), evictions, lasts_s, ttl_s)
+    if tame and faults and ranges.evictions:  # only with other faults, so that some runs have none at all
+        faults += _evictions(Random(f"{protocol}:{seed}:evictions"), ranges.evictions, lasts_s, ttl_s)
+    idle_until = 0.0
+    if ranges.idles and random.random() < IDLE_SHARE:
+        rounds, idle_until = max(2, rounds), round(3600 * random.choice((0.3, 1.1, 5.0, 30.0)) + lasts_s, 6)
+        faults = [fault._replace(at=fault.at + random.choice((0.0, idle_until))) for fault in faults]
     return Plan(
-        protocol, seed, hosts, rounds, ttl_s, work_s, think_s,
+        protocol, seed, hosts, rounds, ttl_s, least_ttl_s, work_s, think_s, idle_until,
         patience_s=random.choice((2.0, 5.0)) if ttl_s < 5 else 5.0, base_s=base_s, nodes=servers,
-        keys=random.choice(KEY_COUNTS), tasks=random.choice(tasks), tame=tame, rates=rates,
-        faults=tuple(sorted(faults)),
+        keys=random.choice(KEY_COUNTS), tasks=random.choice(ranges.tasks), tame=tame, rates=rates,
+        faults=tuple(sorted(faults)), constants=draw(Random(f"{protocol}:{seed}:constants"), ranges.constants),
     )  # fmt: skip
+
+
+def _kinds(random: Random, ranges: Ranges, *, tame: bool) -> list[tuple[str, int | None]]:
+    """Return the kinds of fault that a run may have, each with `SERVER` or None for a host.
+
+    A run has only a subset, so that it has several faults of one kind more often than a draw from all would give.
+    """
+    kinds: list[tuple[str, int | None]] = [(kind, None) for kind in OF_HOSTS]
+    kinds += [(kind, SERVER) for kind in ranges.server_faults]
+    if not tame:
+        kinds += [(kind, None) for kind in WILD] * 3
+        kinds += [(kind, SERVER) for kind in ranges.wild_server_faults] * 3
+    share = random.choice((0.2, 0.5, 1.0))
+    chosen = {kind for kind in dict.fromkeys(kinds) if random.random() < share}
+    return [kind for kind in kinds if kind in chosen] or kinds
 
 
 def _rate(random: Random) -> float:

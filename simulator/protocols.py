@@ -13,14 +13,17 @@ from .backends.memory import Memory
 from .backends.quorum_nodes import Quorum
 from .backends.redis import Redis, RedisLayout1
 from .backends.store_nodes import CacheNodes, ListedNodes, StoreNodes
+from .constants import CORE
 from .evictor import EVICTIONS
-from .plan import Plan, make
+from .plan import Plan, Ranges, make
 from .workloads.base import Workload
 from .workloads.cells import Cells
+from .workloads.detaching import Detaching
 from .workloads.elections import Election
 from .workloads.groups import Group
-from .workloads.locks import Lock, ReadWrite, Semaphore
+from .workloads.locks import Crowd, Lock, ReadWrite, Semaphore
 from .workloads.partitions import Partitions
+from .workloads.rate_limits import RateLimit
 from .workloads.sticky_locks import Sticky
 from .workloads.store_caches import StoreCache
 from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
@@ -38,6 +41,9 @@ RECIPES: tuple[type[Workload], ...] = (
     Lock,
     Semaphore,
     ReadWrite,
+    Crowd,
+    RateLimit,
+    Detaching,
     Election,
     Cells,
     Sticky,
@@ -83,16 +89,16 @@ KINDS |= {
 def plan_of(protocol: str, seed: int) -> Plan:
     """Return the settings and faults that a seed draws for a protocol."""
     workload, backend = KINDS[protocol]
-    plan = make(
-        protocol,
-        seed,
+    ranges = Ranges(
         most_rounds=min(workload.most_rounds, backend.most_rounds),
         nodes=backend.nodes,
         ttls_s=workload.ttls_s or backend.ttls_s,
         tasks=workload.tasks,
         round_s=workload.round_s,
+        idles=workload.idles and backend.leases,
         server_faults=backend.faults,
         wild_server_faults=backend.wild_faults,
         evictions=EVICTIONS if backend.leases else (),
+        constants={**CORE, **backend.constants} if backend.leases else backend.constants,
     )
-    return workload.fitted(plan)
+    return workload.fitted(make(protocol, seed, ranges))

@@ -42,6 +42,11 @@ def _smaller(plan: Plan) -> Iterator[Plan]:
         yield plan.but(hosts=hosts, rates=rates, faults=tuple(fault for fault in faults if fault.on < hosts))
     for rounds in range(1, plan.rounds):
         yield plan.but(rounds=rounds)
+    for size in _halves(len(plan.constants)):
+        for start in range(0, len(plan.constants), size):
+            yield plan.but(constants=plan.constants[:start] + plan.constants[start + size :])
+    if plan.least_ttl_s < plan.ttl_s:
+        yield plan.but(least_ttl_s=plan.ttl_s)
     if plan.keys > 1:
         yield plan.but(keys=1)
     if plan.tasks > 1:

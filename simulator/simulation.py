@@ -11,9 +11,12 @@ from dataclasses import dataclass
 
 from holdfast.lab.checkers import Verdict, orphans
 from holdfast.lab.history import VERSION, Event, by_time, to_line
+from holdfast.model import NEVER_S
 
+from . import constants
 from .backends.base import Backend
 from .checks import evicted
+from .checks.agreement import PROBES, Agreement
 from .environment import Environment
 from .host import Host
 from .nemesis import Nemesis
@@ -71,6 +74,9 @@ class Simulation:
             Host(environment, self.backend, index, clock, workload.start)
             for index, clock in enumerate(environment.host_clocks)
         ]
+        environment.hosts = self.hosts
+        self.agreement = Agreement(self.hosts, self.backend, workload.differences)
+        self._probe_s = plan.ttl_s / PROBES
         self.nemesis = Nemesis(environment, self.hosts, self.backend)
         self.zombies = Verdict("zombies")
         """The result of the check that no lock stays on the server after the server has confirmed its release."""
@@ -88,9 +94,10 @@ class Simulation:
         for host in self.hosts:
             host.start()
         self.nemesis.begin()
-        scheduler.at(0.0, None, self._probe)
+        if self.backend.leases:
+            scheduler.at(0.0, None, self._probe, 0)
         try:
-            scheduler.run(plan.calm_at + self.workload.patience_s(plan))
+            scheduler.run(max(plan.calm_at, plan.idle_until) + self.workload.patience_s(plan))
         except Endless:
             self.zombies.add("endless", "the run does not end: its tasks repeat steps without progress")
             return self._outcome([], scheduler.now)
@@ -110,18 +117,22 @@ class Simulation:
     def _outcome(self, verdicts: list[Verdict], ended: float) -> Outcome:
         plan, events = self.plan, by_time(self.environment.events)
         judged = self.workload.judge(plan, evicted.forgiven(events))
-        verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens]
+        verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens, self.agreement.verdict]
         # Check that no client got a lock after being evicted from its queue. Skip this check if a server's disk was
         # wiped, because the server may then have forgotten the eviction.
         if plan.tame and not plan.has("wipe"):
             verdicts.append(evicted.check(events))
         return Outcome(plan, events, verdicts, ended, self.nemesis.done)
 
-    def _probe(self, _: None) -> None:
-        """Check that no released lock is still on the server, and schedule the next such check in half a lease TTL."""
-        self._find_zombies()
-        scheduler = self.environment.scheduler
-        scheduler.at(scheduler.now + self.plan.ttl_s / 2, None, self._probe)
+    def _probe(self, number: int) -> None:
+        """Compare the engine with its clients, and plan the next probe. Probes grow rare during idle hours."""
+        plan, scheduler = self.plan, self.environment.scheduler
+        if number % 2:
+            self._find_zombies()
+        is_idle = scheduler.now < plan.idle_until and not any(host.session.claim_states for host in self.hosts)
+        self._probe_s = 2 * self._probe_s if is_idle else plan.ttl_s / PROBES
+        next_at = min(scheduler.now + self._probe_s, plan.idle_until if is_idle else NEVER_S, self.agreement.probe())
+        scheduler.at(next_at, None, self._probe, number + 1)
 
     def _find_zombies(self) -> None:
         """Report locks that are still stored although their release was confirmed."""
@@ -174,7 +185,7 @@ def quiet() -> Generator[None]:
 def run(plan: Plan, workload: Workload | None = None) -> Outcome:
     """Carry out a plan, and return the results. ``workload`` replaces the one that the plan names."""
     kind = KINDS[plan.protocol]
-    with quiet():
+    with quiet(), constants.applied(plan.constants):
         simulation = Simulation(plan, workload or kind.workload(kind.backend), kind.backend)
         with contextlib.closing(simulation.backend):
             return simulation.run()

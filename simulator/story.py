@@ -44,6 +44,8 @@ def _scene(plan: Plan) -> Iterator[str]:
         f"{plan.protocol}, seed {plan.seed}: {plan.hosts} hosts of {plan.tasks} tasks, {plan.rounds} rounds each, "
         f"{plan.keys} keys, leases of {plan.ttl_s:g} s, {len(plan.faults)} faults; {spec}"
     )
+    if plan.constants:
+        yield ", ".join(f"{key} = {value}" for key, value in plan.constants)
 
 
 def _line(event: Event, proves: bool) -> str:

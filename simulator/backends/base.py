@@ -11,6 +11,7 @@ from holdfast.contract import Capabilities
 from holdfast.model import Snapshot
 
 from ..clocks import Clock
+from ..constants import Choices
 from ..environment import Environment
 from ..plan import Fault
 from ..scheduler import Process
@@ -48,6 +49,8 @@ class Backend:
     """Whether the backend has turnstiles. The nodes of a store have none."""
     notice_s: ClassVar[float] = 0.0
     """How long a waiter may take to learn of its turn because the engine polls, on top of the network's delays."""
+    constants: ClassVar[Choices] = {}
+    """The constants of the engine that each seed draws anew, besides those of the core."""
 
     def __init__(self, environment: Environment) -> None:
         raise NotImplementedError

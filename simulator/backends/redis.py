@@ -15,6 +15,7 @@ from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Snapshot, Turnstile
 
 from ..clocks import Clock
+from ..constants import Choices, of_scripts
 from ..environment import Environment
 from ..scheduler import Process
 from . import real_redis
@@ -36,6 +37,7 @@ class Redis(SingleServer):
     capabilities = CAPABILITIES
     faults = ("halt", "bounce", "step back", "hang up")
     wild_faults = ("forget", "failover", "failover", "server drift", "server leap")
+    constants: ClassVar[Choices] = {"lua.BATCH": (1, 2, 3), "engines.redis.engine.RENEW_BATCH": (1, 2)}
     expects_older: ClassVar[bool] = False
 
     @classmethod
@@ -44,7 +46,7 @@ class Redis(SingleServer):
 
     def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
-        self._database = partial(Database, wall=self.clock.wall, constants={})
+        self._database = partial(Database, wall=self.clock.wall, constants=of_scripts(environment.plan.constants))
         self._cells, self._scratch = self._database(_CELLS), self._database(_SCRATCH)
         self._copies = [self._database(_COPIES)]
         self._reader = RedisEngine(URL, now=self.clock.now, expects_older=self.expects_older)

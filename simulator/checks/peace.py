@@ -32,13 +32,20 @@ client has a single connection to each server, so one slow message delays all la
 delays at once block a renewal. When the value was 300, that caused a false alarm in one of 20,000 runs.
 """
 
+ENDS_EARLY = ("ends_when_unsure", "max_hold_s")
+"""The options with which a holder asks for an early end of its lease."""
+
 
 def is_peaceful(plan: Plan) -> bool:
     """Return whether clients should never lose a lease in the simulated run ``plan``.
 
     That is the case if the run has no faults, and its TTL is long enough to outlast slow messages.
     """
-    return plan.tame and not plan.faults and plan.ttl_s >= (TRIPS if plan.nodes == 1 else ORDERED_TRIPS) * plan.base_s
+    return (
+        plan.tame
+        and not plan.faults
+        and plan.least_ttl_s >= (TRIPS if plan.nodes == 1 else ORDERED_TRIPS) * plan.base_s
+    )
 
 
 def check(events: Sequence[Event]) -> Verdict:
@@ -50,7 +57,7 @@ def check(events: Sequence[Event]) -> Verdict:
     verdict = Verdict("peace")
     owns: dict[str, Event] = {}
     for event in events:
-        if event["what"] == "own" and event.get("renews", True) and not event.get("ends_when_unsure"):
+        if event["what"] == "own" and event.get("renews", True) and not any(map(event.get, ENDS_EARLY)):
             owns[event["id"]] = event
         elif event["what"] == "lost" and (own := owns.pop(event["id"], None)) is not None:
             verdict.checked += 1

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, ClassVar, cast
 
 from holdfast.contract import Capabilities
@@ -20,6 +20,7 @@ from holdfast.model import Claim, Turnstile
 
 from ..backends.base import Backend
 from ..checks import peace
+from ..checks.agreement import Difference, Queues, check_acquired
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
 
@@ -51,6 +52,8 @@ class Workload:
 
     The estimate already includes the usual time for holding a lock and waiting for it.
     """
+    idles: ClassVar[bool] = True
+    """Whether a run may have idle hours between its rounds."""
     closes: ClassVar[float] = 0.3
     """The probability that a simulated machine closes its holdfast client after finishing its work."""
     settle_s: ClassVar[float] = 3.0
@@ -96,7 +99,9 @@ class Workload:
         """Return how many seconds the simulated clients get to finish their work, counted from the end
         of the last injected fault.
         """
-        turn_s = self.round_s + plan.work_s + 3 * plan.ttl_s + plan.think_s + 2 * plan.patience_s + 100 * plan.base_s
+        turn_s = (
+            self.round_s + 2 * plan.work_s + 3 * plan.ttl_s + plan.think_s + 2 * plan.patience_s + 100 * plan.base_s
+        )
         return 30.0 + plan.hosts * (plan.rounds + plan.tasks - 1) * turn_s
 
     def rest_s(self, plan: Plan) -> float:
@@ -124,8 +129,10 @@ class Workload:
 
         The machine's last task to finish closes the holdfast client, with probability `closes`.
         """
-        plan, runtime = host.plan, host.runtime
+        plan, runtime, scheduler = host.plan, host.runtime, host.environment.scheduler
         while host.rounds_left:
+            if scheduler.now < plan.idle_until and host.rounds_left <= plan.rounds // 2:
+                await scheduler.rest(plan.idle_until - scheduler.now)
             if plan.think_s:
                 await runtime.sleep(plan.think_s * host.random.random())
             if not await self.round(host):
@@ -139,6 +146,10 @@ class Workload:
                 for held in list(host.held.values()):
                     host.write_lost(held)
                 await host.session.close()
+
+    def differences(self, host: Host, queues: Queues) -> Iterable[Difference]:
+        """Return what a live host's recipes promise and the engine's ``queues`` do not show, apart from its claims."""
+        return ()
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         """Inspect the simulated machines after a run, for errors that the event log cannot reveal.
@@ -211,6 +222,7 @@ async def acquire_lease(
     except (HoldfastError, Interrupted) as trouble:
         host.note("gave_up", key=key, id=id, why=type(trouble).__name__)
         return None
+    check_acquired(host, claim_state)
     return host.own(id, key, claim_state, lease)
 
 

@@ -34,6 +34,7 @@ class Election(Workload):
     """
 
     protocol = "election"
+    idles = False  # its watcher would look through all those hours
     settle_s = LOOK_S + 1.0
 
     def begin(self, host: Host) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from holdfast.contract import Capabilities
 from holdfast.core.groups import group as groups
@@ -15,6 +15,7 @@ from holdfast.errors import HoldfastError
 from holdfast.lab.checkers import Verdict
 from holdfast.model import NEVER_S, UNBOUNDED, Turnstile
 
+from ..checks.agreement import Difference, Queues, check_acquired, settle_s
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
 from .base import Workload, do_work, release_lease
@@ -36,7 +37,8 @@ class Group(Workload):
     protocol = "group"
     fair = False
     ttls_s = (1.0, 1.0, 3.0)  # Watchers poll several times per TTL, so shorter TTLs would make the simulation slow.
-    settle_s = LOOK_S + 2.0
+    settle_s = LOOK_S + 7.0
+    idles = False  # its watchers would look through all those hours
 
     @classmethod
     def runs_on(cls, engine: Capabilities) -> bool:
@@ -56,13 +58,14 @@ class Group(Workload):
         await do_work(host)
         if host.rounds_left <= 1 and host.random.random() < 0.5:
             return True  # finish without leaving the group
+        del host.memory["joined"][held.claim_state.claim.payload]
         return await release_lease(host, held)
 
     async def _join(self, host: Host) -> Held | None:
         """Join a group, and record whether that succeeded."""
         session, turnstile, id = host.session, group(host.key()), host.new_id()
         host.note("ask", key=turnstile.address, id=id, weight=0)
-        claim_state = groups.new_member(session, turnstile, b"", host.plan.ttl_s)
+        claim_state = groups.new_member(session, turnstile, id.encode(), host.ttl_s())
         lease = LeaseBase(session, claim_state)
         try:
             with Exposed(host):
@@ -70,7 +73,15 @@ class Group(Workload):
         except (HoldfastError, Interrupted) as trouble:
             host.note("gave_up", key=turnstile.address, id=id, why=type(trouble).__name__)
             return None
+        check_acquired(host, claim_state)
+        host.memory.setdefault("joined", {})[id.encode()] = turnstile.address
         return host.own(id, turnstile.address, claim_state, lease)
+
+    def differences(self, host: Host, queues: Queues) -> Iterator[Difference]:
+        """Yield the members that have not left and are not in their group. A member is known by its payload."""
+        for payload, address in host.memory.get("joined", {}).items():
+            if address not in queues or all(claim.payload != payload for claim in queues[address].admitted):
+                yield Difference("is not in its group", host.name, payload.decode(), settle_s(host.plan))
 
     async def _watch_members(self, host: Host) -> None:
         """Follow the list of members, and remember the latest one."""

@@ -36,7 +36,7 @@ class Lock(Workload):
     protocol = "lock"
 
     async def round(self, host: Host) -> bool:
-        held = await acquire_lock(host, LockSpec(Turnstile("lock", host.key(), 1), ttl_s=host.plan.ttl_s))
+        held = await acquire_lock(host, LockSpec(Turnstile("lock", host.key(), 1), ttl_s=host.ttl_s()))
         if held is None:
             return False
         await read_modify_write(host, held)
@@ -64,7 +64,9 @@ class Semaphore(Workload):
         is_upgraded = host.index % 2 or host.rounds_left <= plan.rounds / 2
         permits = after if is_upgraded else before
         weight = 1 + int(host.random.random() * permits) if host.random.random() < 0.5 else 1
-        held = await acquire_lock(host, LockSpec(Turnstile("semaphore", host.key(), permits), weight, ttl_s=plan.ttl_s))
+        held = await acquire_lock(
+            host, LockSpec(Turnstile("semaphore", host.key(), permits), weight, ttl_s=host.ttl_s())
+        )
         if held is None:
             return False
         await do_work(host)
@@ -75,6 +77,7 @@ class ReadWrite(Workload):
     """A simulated workload with a read-write lock: clients read together, and sometimes one writes alone."""
 
     protocol = "rwlock"
+    writers = 0.4
 
     @classmethod
     def runs_on(cls, engine: Capabilities) -> bool:
@@ -84,9 +87,9 @@ class ReadWrite(Workload):
         return UNBOUNDED
 
     async def round(self, host: Host) -> bool:
-        plan, writes = host.plan, host.random.random() < 0.4
+        plan, writes = host.plan, host.random.random() < self.writers
         turnstile = Turnstile("rwlock", host.key(), UNBOUNDED)
-        held = await acquire_lock(host, LockSpec(turnstile, UNBOUNDED if writes else 1, ttl_s=plan.ttl_s))
+        held = await acquire_lock(host, LockSpec(turnstile, UNBOUNDED if writes else 1, ttl_s=host.ttl_s()))
         if held is None:
             return False
         if writes:
@@ -98,6 +101,16 @@ class ReadWrite(Workload):
                 host.note("call", id=id, op="read", key=register(held.key))
                 host.note("done", id=id, value=host.environment.files.get(register(held.key)))
         return await release_lease(host, held)
+
+
+class Crowd(ReadWrite):
+    """Dozens of tasks on each host read, and few write, so that one release admits more waiters than a batch has."""
+
+    protocol = "crowd"
+    writers = 0.05
+    most_rounds = 1
+    tasks = (4, 4, 4, 8, 8, 8, 8, 60)
+    ttls_s = (3.0, 10.0)
 
 
 async def acquire_lock(host: Host, spec: LockSpec) -> Held | None:

@@ -133,6 +133,7 @@ class Partitions(Workload):
     """
 
     protocol = "partitions"
+    idles = False  # members that stay would renew their leases through all those hours
     fair = False
     tasks = (1, 1, 1, 2)
     most_rounds = 2

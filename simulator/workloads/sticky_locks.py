@@ -43,6 +43,7 @@ class Sticky(Workload):
     """
 
     protocol = "sticky"
+    idles = False  # kept leases would be renewed through all those hours
     fair = False
     tasks = (2,)
     closes = 1.0  # Close each client at the end with probability 1, because an open client would keep its sticky locks.
