@@ -198,14 +198,74 @@ cell_scripts.OPEN = Script(source.replace("if newer then", "newer = true if newe
 """
 
 
+def plant(on: Commands, bug: str) -> None:
+    """Run ``bug`` at the start of every process."""
+    (on.folder / "sitecustomize.py").write_text(bug)
+    on.environment["PYTHONPATH"] = os.pathsep.join([str(on.folder), *filter(None, [os.environ.get("PYTHONPATH")])])
+
+
 @pytest.mark.slow
 def test_a_redis_that_lets_former_holders_open_a_cell_is_found_out(on: Commands) -> None:
-    """The bug is planted into every process."""
-    (on.folder / "sitecustomize.py").write_text(NO_FENCE_ON_OPEN)
-    on.environment["PYTHONPATH"] = str(on.folder)
+    plant(on, NO_FENCE_ON_OPEN)
     done = stormed(on, "--engine", "redis", *SMALL, "--for", "5s", "--workload", "cells", "--faults", "none")
     assert done.code == 1, done.out + done.err
     assert not verdicts(on.folder / "out" / "redis")["cells"]["linearizable"], done.out
+
+
+DEAF_HOLDERS = """
+from holdfast.core.renewal.registry import ClaimRegistry
+from holdfast.model import ClaimStatus, State
+
+handle_reply = ClaimRegistry.handle_reply
+ClaimRegistry.mark_gone = lambda self, claim_state: None
+ClaimRegistry.handle_reply = lambda self, claim_state, status, sent: handle_reply(
+    self, claim_state, ClaimStatus(State.ADMITTED) if claim_state.admitted else status, sent
+)
+"""
+
+LATE_WAITERS = """
+import time
+from holdfast.core.session import Session
+
+mark_held = Session.mark_held
+Session.mark_held = lambda self, claim_state: (time.sleep(6), mark_held(self, claim_state))
+"""
+
+ENDED_LEASES = """
+from holdfast.sync.lock import Lock
+
+acquire = Lock.acquire
+
+def late(self, *args):
+    lease = acquire(self, *args)
+    lease._claim_state.deadline = lease._session.runtime.now()
+    return lease
+
+Lock.acquire = late
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(
+    ("bug", "workload", "faults", "kinds"),
+    [
+        (DEAF_HOLDERS, "group", "evict", {"held in vain", "not in its group"}),
+        (LATE_WAITERS, "rwlock", "none", {"overslept"}),
+        (ENDED_LEASES, "holds", "none", {"ended lease"}),
+    ],
+    ids=["deaf holders", "late waiters", "ended leases"],
+)
+def test_members_that_disagree_with_their_engine_are_found_out(
+    on: Commands, bug: str, workload: str, faults: str, kinds: set[str]
+) -> None:
+    plant(on, bug)
+    options = ("--for", "3s", "--ttl", "4s", "--members", "2", "--workload", workload, "--faults", faults)
+    process = on.start("storm", "--out", "out", "--engine", "sqlite", "--seed", "5", *options)
+    out, err = process.communicate(timeout=380)
+    assert process.returncode == 1, (out + err).decode()
+    found = json.loads((on.folder / "out" / "sqlite" / "verdicts.json").read_text())["verdicts"]
+    assert {kind for one in found if one["checker"] == "agreement" for kind in one["violations"]} >= kinds
 
 
 # -- bad input

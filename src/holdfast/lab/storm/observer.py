@@ -45,7 +45,7 @@ def observe(crew: StormCrew, client: Client, kinds: Sequence[type[Workload]]) ->
     for member in crew.members:
         member.send("report")
     stated = bounds(crew.target, kinds)
-    left_s = stated["agree_s"] + max(stated["wake_s"] + 1, *(kind.period_s(crew.target.ttl_s) for kind in kinds))
+    left_s = stated["agree_s"] + max(2 * stated["wake_s"] + 1, *(kind.period_s(crew.target.ttl_s) for kind in kinds))
     failures = 0
     while left_s > 0:
         began = now()
@@ -65,7 +65,7 @@ def observe(crew: StormCrew, client: Client, kinds: Sequence[type[Workload]]) ->
 def _record_queue(crew: StormCrew, client: Client, key: str) -> None:
     kind, _, name = key.partition(":")
     session = client.session
-    snapshot = drive(session.call(_peek(session.engine, Turnstile(kind, name, 1))))
+    snapshot = drive(session.call(peek(session.engine, Turnstile(kind, name, 1))))
     claims = [
         {"id": one.id, "who": one.owner, "token": one.token, "weight": one.weight, "admitted": one.admitted}
         for one in snapshot.claims
@@ -73,7 +73,7 @@ def _record_queue(crew: StormCrew, client: Client, key: str) -> None:
     crew.write("seen", key=key, claims=claims)
 
 
-def _peek(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
+def peek(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
     """Return a request for a queue. On a document store it writes nothing.
 
     An ordinary look stores that claims have expired and the next are admitted, which would wake a waiter that
