@@ -12,6 +12,7 @@ from .backends.documents import Documents
 from .backends.memory import Memory
 from .backends.quorum_nodes import Quorum
 from .backends.redis import Redis, RedisLayout1
+from .backends.sqlite import Sqlite
 from .backends.store_nodes import CacheNodes, ListedNodes, StoreNodes
 from .constants import CORE
 from .evictor import EVICTIONS
@@ -57,6 +58,7 @@ BACKENDS: tuple[type[Backend], ...] = (
     RedisLayout1,
     Quorum,
     Documents,
+    Sqlite,
 )
 
 STORES = (
@@ -101,4 +103,4 @@ def plan_of(protocol: str, seed: int) -> Plan:
         evictions=EVICTIONS if backend.leases else (),
         constants={**CORE, **backend.constants} if backend.leases else backend.constants,
     )
-    return workload.fitted(make(protocol, seed, ranges))
+    return workload.fitted(backend.fitted(make(protocol, seed, ranges)))

@@ -8,12 +8,13 @@ from random import Random
 from typing import Any, ClassVar, Protocol
 
 from holdfast.contract import Capabilities
+from holdfast.lab.checkers import Verdict
 from holdfast.model import Snapshot
 
 from ..clocks import Clock
 from ..constants import Choices
 from ..environment import Environment
-from ..plan import Fault
+from ..plan import Fault, Plan
 from ..scheduler import Process
 
 Heal = Callable[[], object]
@@ -59,6 +60,11 @@ class Backend:
     def require(cls) -> None:
         """Raise `NotInstalled` if this machine lacks a program that the backend runs."""
 
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Return the plan without the faults that cannot happen to this engine."""
+        return plan
+
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         """Return the engine and the link of a new client process on the machine with the index ``host``."""
         raise NotImplementedError
@@ -84,6 +90,10 @@ class Backend:
             for claim in queue.claims:
                 if claim.remaining_s > 0:
                     yield f"{queue.kind}:{queue.name}", claim.id, claim.token
+
+    def verdicts(self) -> list[Verdict]:
+        """Return the results of checks for promises that only this engine makes."""
+        return []
 
     def close(self) -> None:
         """Give back what the run took from the real machine."""

@@ -24,6 +24,8 @@ CHECKED_AHEAD = 64
 """A waiting client checks whether the processes ahead of it in a lock's queue have died. It checks at most this many
 entries, from the front of the queue.
 """
+OLD_TOMBSTONES = 64
+"""How many outdated tombstones are deleted with each new one. The others have no effect, and go with later ones."""
 
 Row = tuple[int, int]
 
@@ -290,7 +292,8 @@ class ClaimsTransaction:
         return None if row is None else bool(row[0])
 
     def _add_tombstone(self, address: str, claim_id: str, *, was_there: bool) -> None:
-        old = self.db.execute("SELECT turnstile, id FROM tombstone WHERE until <= ? LIMIT 64", (self.now,)).fetchall()
+        outdated = "SELECT turnstile, id FROM tombstone WHERE until <= ? LIMIT ?"
+        old = self.db.execute(outdated, (self.now, OLD_TOMBSTONES)).fetchall()
         self.db.executemany("DELETE FROM tombstone WHERE turnstile = ? AND id = ?", old)
         self.db.execute(
             "INSERT OR REPLACE INTO tombstone VALUES (?, ?, ?, ?)",
