@@ -7,11 +7,13 @@ import functools
 import re
 from pathlib import Path
 
+import engines
 import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "project" / "guarantees.md").read_text()
 GLANCE, *SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
+TABLES = GLANCE.split("\n### ")[1:]
 ENGINES = {section.split()[0].strip(":"): section for section in SECTIONS}
 LINK = re.compile(r'\[[^\]]+\]\(\.\./\.\./(tests/[\w/]+\.py) "(test_\w+)"\)')
 
@@ -42,14 +44,24 @@ def test_every_row_is_kept_by_tests_that_there_are(row: list[str]) -> None:
     assert is_kept(kept_by)
 
 
-@pytest.mark.parametrize("row", rows(GLANCE), ids=lambda row: row[0])
-def test_every_cell_at_a_glance_is_kept_by_a_test_that_there_is(row: list[str]) -> None:
+@pytest.mark.parametrize("row", [row for table in TABLES for row in rows(table)], ids=lambda row: row[0])
+def test_every_cell_at_a_glance_is_kept_by_a_test_that_there_is_or_says_that_it_has_none(row: list[str]) -> None:
     fault, *cells = row
     assert fault
-    assert all(is_kept(cell) or cell == "–" for cell in cells)
+    assert all(is_kept(cell) or cell in ("–", "as redis") or re.fullmatch(r"\*[^*\[]+\*", cell) for cell in cells)
 
 
-@pytest.mark.parametrize("engine", ["sqlite", "redis", "quorum", "zookeeper", "etcd", "postgres"])
+def test_every_engine_has_a_column_with_the_same_faults() -> None:
+    columns: list[str] = []
+    for table in TABLES:
+        head = re.findall(r"\[(\w+)\]", next(line for line in table.splitlines() if line.startswith("|")))
+        assert [(row[0], len(row) - 1) for row in rows(table)] == [(row[0], len(head)) for row in rows(TABLES[0])]
+        columns += head
+    tested = {*engines.SHARED, *engines.DOCUMENT_STORES} - {"etcd_three", "pgbouncer"}
+    assert sorted(columns) == sorted("s3" if name == "minio" else name for name in tested)
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "redis", "quorum", "zookeeper", "etcd", "postgres", "document"])
 def test_every_engine_says_what_a_dead_holder_a_paused_one_and_a_lost_reply_do(engine: str) -> None:
     faults = [row[0] for row in rows(ENGINES[engine])]
     needed = {"holder killed", "holder paused", "waiter killed", "reply lost: put"} - (

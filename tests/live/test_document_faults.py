@@ -1,0 +1,175 @@
+"""What a dead holder, a dead server and lost data do to locks on each of the six document stores."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from client_control import renew_now
+from engines import DOCUMENT_STORES
+from observer import Observer
+from peer import Peer
+from zookeeper_live import Waiter
+
+from holdfast.errors import LeaseLost, StaleToken, Unavailable
+from holdfast.lab.servers import eventually
+from holdfast.lab.servers.consul import ConsulServer
+from holdfast.lab.servers.dynamodb import DynamoServer
+from holdfast.lab.servers.kubernetes import KubernetesServer
+from holdfast.lab.servers.mysql import MySqlServer
+from holdfast.lab.servers.s3 import S3Server
+
+pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(600)]  # some servers take long to start
+
+Connect = Callable[..., Any]
+Look = Callable[[str], Observer]
+
+SHORT_S = 4.0
+KEPT_S = 300.0
+"""The length of leases that last, however long a server takes to start."""
+
+SERVERS = {
+    "mysql": MySqlServer,
+    "kubernetes": KubernetesServer,
+    "dynamodb": DynamoServer,
+    "minio": S3Server,
+    "consul": ConsulServer,
+}
+COUNT_VERSIONS = ("kubernetes", "consul")
+"""Stores whose versions are a counter, which goes back with their data. The first holder's renewal may then find the
+version that it expects, and replace the second holder's claim.
+"""
+
+
+@pytest.fixture(params=["mysql", "kubernetes", *DOCUMENT_STORES])
+def store(request: pytest.FixtureRequest) -> str:
+    request.getfixturevalue(f"{request.param}_url")  # skips the test if the server or its library is missing
+    return request.param
+
+
+@pytest.fixture
+def api() -> str:
+    """One API is enough: the contract suite holds both to the same answers on each store."""
+    return "sync"
+
+
+@pytest.fixture
+def url(store: str, request: pytest.FixtureRequest) -> str:
+    return request.getfixturevalue(f"{store}_url")
+
+
+@pytest.fixture
+def server(store: str, tmp_path: Path) -> Iterator[Any]:
+    """A server of the test's own, to be harmed."""
+    kind = SERVERS.get(store) or pytest.importorskip("holdfast.lab.servers.mongodb").MongoServer
+    (tmp_path / "server").mkdir()
+    with kind(tmp_path / "server") as server:
+        yield server
+
+
+def restart(server: Any, change_data: Callable[[Path], object] = lambda data: None) -> None:
+    """Kill the server, call ``change_data`` with the folder of its data, and start it again."""
+    processes = [server.etcd, server] if isinstance(server, KubernetesServer) else [server]
+    for one in reversed(processes):
+        one.kill()
+    change_data(processes[0].folder / "data")
+    for one in processes:
+        one.start()
+
+
+def copy(source: Path, target: Path) -> None:
+    """Make the folder ``target`` a copy of ``source``, which a server may not have created yet."""
+    shutil.rmtree(target, ignore_errors=True)
+    if source.exists():
+        shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock"))
+
+
+def test_after_a_killed_holder_the_next_enters_with_a_higher_token(
+    url: str, connect: Connect, start_peer: Callable[..., Peer]
+) -> None:
+    holder = start_peer(url)
+    token = holder.do("acquire", "x", SHORT_S)
+    holder.signal(signal.SIGKILL)
+    assert connect(url).lock("x").acquire(timeout_s=60).token > token
+
+
+def test_a_killed_waiter_holds_up_those_behind_it_only_until_its_lease_ends(
+    url: str, connect: Connect, start_peer: Callable[..., Peer], observer: Look
+) -> None:
+    holder, look, victim = connect(url).lock("x", ttl_s=KEPT_S).acquire(), observer(url), start_peer(url)
+    victim.order("acquire", "x", SHORT_S)
+    eventually(lambda: look.waiters("x") == 1)
+    behind = Waiter(look, connect(url), ttl_s=KEPT_S)
+    victim.signal(signal.SIGKILL)
+    holder.release()
+    assert behind.entered().token > holder.token
+
+
+def test_a_holder_paused_past_its_lease_is_told_and_refused_by_the_cell(
+    url: str, connect: Connect, start_peer: Callable[..., Peer]
+) -> None:
+    paused, client = start_peer(url), connect(url)
+    paused.write("x", SHORT_S, "ledger", "first")
+    paused.signal(signal.SIGSTOP)
+    opened = client.cell("ledger").open(client.lock("x").acquire(timeout_s=60))
+    assert opened.value == b"first"
+    opened.put(b"second")
+    paused.signal(signal.SIGCONT)
+    assert paused.do("state") == "LOST"
+    with pytest.raises(StaleToken):
+        paused.do("put", "late")
+    with pytest.raises(LeaseLost):
+        paused.do("release")
+    assert client.cell("ledger").read().value == b"second"
+
+
+def test_an_outage_ends_short_leases_and_a_restart_keeps_long_ones_with_their_queues_and_cells(
+    server: Any, connect: Connect, observer: Look
+) -> None:
+    url = server.new_url()
+    one, other, look = connect(url, patience_s=60), connect(url, patience_s=60), observer(url)
+    lease, short = one.lock("x", ttl_s=KEPT_S).acquire(), one.lock("short", ttl_s=SHORT_S).acquire()
+    opened = one.cell("ledger").open(lease)
+    opened.put(b"before")
+    waiter = Waiter(look, other, ttl_s=KEPT_S)
+    queue = [claim.token for claim in look.claims("x")]
+    server.kill()
+    with pytest.raises(Unavailable):
+        connect(url, patience_s=0.5).lock("y").try_acquire()
+    assert short.wait_lost(60)
+    restart(server)
+    eventually(lambda: renew_now(one) and lease.state == "HELD")
+    assert [claim.token for claim in look.claims("x")] == queue
+    assert look.cell("ledger").value == b"before"
+    opened.put(b"after")
+    lease.release()
+    assert waiter.entered().token == queue[1]
+
+
+@pytest.mark.parametrize("data", ["none", "older"])
+def test_a_server_that_forgot_a_claim_has_two_holders_until_they_renew_and_tokens_rise(
+    data: str, store: str, server: Any, connect: Connect, tmp_path: Path
+) -> None:
+    """Older data is also what a replica that lagged has after a failover."""
+    url, backup = server.new_url(), tmp_path / "backup"
+    one = connect(url, patience_s=60)
+    if data == "older":
+        one.lock("x").acquire().release()
+    restart(server, lambda folder: copy(folder, backup))
+    first = one.lock("x", ttl_s=KEPT_S).acquire()
+    opened = one.cell("ledger").open(first)
+    restart(server, lambda folder: copy(backup, folder))
+    other = connect(url, patience_s=60)
+    second = other.lock("x", ttl_s=KEPT_S).acquire(timeout_s=60)
+    assert second.token > first.token
+    other.cell("ledger").open(second)
+    eventually(lambda: renew_now(one) and renew_now(other) and "LOST" in (first.state, second.state))
+    if store not in COUNT_VERSIONS:
+        assert first.state == "LOST"
+        with pytest.raises(StaleToken):
+            opened.put(b"late")
+        second.release()
