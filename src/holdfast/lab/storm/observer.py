@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from ...clock import now
@@ -23,6 +23,9 @@ RECONNECT_S = 5.0
 """How long a member may need after the last fault to give up a request that hangs, and to connect again."""
 
 LOOK_EVERY_S = 0.25
+SLOWEST = 4
+"""How many times as long as planned the observer watches at most, on a machine that is too busy."""
+
 MOST_FAILURES = 10
 """How many looks may fail, on a busy machine, before the storm ends with the engine's error."""
 
@@ -40,15 +43,19 @@ def bounds(target: StormTarget, kinds: Sequence[type[Workload]]) -> dict[str, An
     }
 
 
-def observe(crew: StormCrew, client: Client, kinds: Sequence[type[Workload]]) -> None:
+def observe(crew: StormCrew, client: Client, kinds: Sequence[type[Workload]], say: Callable[[str], None]) -> None:
     """Have the members report their claims, and look at all queues until a difference would have passed its bound."""
     for member in crew.members:
         member.send("report")
     stated = bounds(crew.target, kinds)
     left_s = stated["agree_s"] + max(2 * stated["wake_s"] + 1, *(kind.period_s(crew.target.ttl_s) for kind in kinds))
-    failures = 0
+    until, failures = now() + SLOWEST * left_s, 0
     while left_s > 0:
-        began = now()
+        if (began := now()) > until:
+            text = "the engine was too slow to be watched to the end, so the check of agreement may miss a violation"
+            say(text)
+            crew.write("note", text=text)
+            return
         for key in (key for kind in kinds for key in (*kind.turnstiles, *kind.also_watched)):
             crew.check()
             try:

@@ -178,7 +178,7 @@ def _finish_calmly(
     """
     crew.wait_until(lambda: all(member.has_reported("ready") for member in crew.members), "the newest members run")
     if any("agreement" in kind.checkers for kind in kinds):
-        observe(crew, client, kinds)
+        observe(crew, client, kinds, say)
     else:
         expiry_s = crew.target.expiry_s
         until = now() + expiry_s + CALM_S
