@@ -43,7 +43,9 @@ def table() -> Iterator[SharedTable]:
 
 
 def kept(number: int = 1, deadline: float = 0.0, until: float = NEVER_S, name: str = "x") -> TableLease:
-    return TableLease(number, deadline, until, Turnstile("lock", name, 1), Claim(f"claim {number}", 1, TTL_S, "inbox"))
+    return TableLease(
+        number, deadline, until, Turnstile("lock", name, 1), Claim(f"claim {number}", 1, TTL_S, "inbox"), 0
+    )
 
 
 # -- the table

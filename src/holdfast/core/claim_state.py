@@ -13,6 +13,9 @@ from ..hooks.event import LeaseLife
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
 from ..runtime import Mailbox
 
+REFUTED = -NEVER_S
+"""The deadline that the second renewer reports for a lease which the engine did not confirm."""
+
 DRIFT_SHARE = 0.01
 DRIFT_FLOOR_S = 0.002
 """The fixed part of a safety margin against clock drift between client and server, in seconds.
@@ -29,6 +32,11 @@ def trusted_s(ttl_s: float) -> float:
     This is a little less than ``ttl_s``, because the clocks of client and server may run at different speeds.
     """
     return ttl_s - min(ttl_s * DRIFT_SHARE + DRIFT_FLOOR_S, ttl_s / 5)
+
+
+def confirms(status: ClaimStatus, token: int) -> bool:
+    """Return whether a reply says that the claim with this token is admitted."""
+    return status.state is State.ADMITTED and status.token == token
 
 
 UnderWay = Literal["", "renewal", "release"]
@@ -66,6 +74,7 @@ class ClaimState:
     __slots__ = (
         "__weakref__",
         "admitted",
+        "admitted_at",
         "check_at",
         "claim",
         "deadline",
@@ -107,6 +116,7 @@ class ClaimState:
         self.token = 0
         # This becomes True once the thread or task that requested the lock learns that it was granted.
         self.admitted = False
+        self.admitted_at = NEVER_S  # when it learned that
         self.wanted = False  # other clients are waiting for the lock that this client holds
         self.unknown = False  # a request about this lock got no reply, so the server may or may not have executed it
         self.renewing = False  # whether a request to renew this lease may be in flight
@@ -158,6 +168,14 @@ class ClaimState:
         self.due = sent + ttl_s * renew_share if self.renews or waiting else NEVER_S
         self.check_at = sent + max(status.check_in_s, 0.004) + 0.001 if waiting else NEVER_S
 
+    def is_refuted_by(self, sent: float, status: ClaimStatus) -> bool:
+        """Return whether a reply shows that this holder's claim waits, or has another token.
+
+        That happens after a failover has lost the admission. The reply to a request that was sent before the holder
+        learned of its admission shows nothing: it may describe the time before.
+        """
+        return sent >= self.admitted_at and not confirms(status, self.token)
+
     def report(self, step: str, why: str = "") -> None:
         """Report an event of this lease to the user's monitoring hooks.
 
@@ -168,11 +186,10 @@ class ClaimState:
 
     def is_over(self, now: float) -> bool:
         """Return whether the lease has expired."""
-        if now < self.deadline:
-            return False
-        # If a helper process renews this client's leases, it may have extended the deadline in the meantime.
         if self.helper_deadline is not None:
-            self.deadline = max(self.deadline, self.helper_deadline())
+            # The second renewer may have extended the lease, or have been told that it has ended.
+            until = self.helper_deadline()
+            self.deadline = min(self.deadline, now) if until == REFUTED else max(self.deadline, until)
         return now >= self.deadline
 
     @property

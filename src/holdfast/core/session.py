@@ -230,6 +230,9 @@ class Session(EngineClient):
         status = (await self.call(request, give_up_at))[claim_state.claim.id]
         if status.state is State.GONE:
             claim_state.first_sent = None
+        elif claim_state.is_refuted_by(sent, status):
+            self.renewer.mark_refuted(claim_state)
+            return ClaimStatus(State.GONE)
         else:
             self._record(claim_state, sent, status)
         return status
@@ -253,6 +256,7 @@ class Session(EngineClient):
 
         This is called once the acquiring thread or task has learned that the lock was granted.
         """
+        claim_state.admitted_at = self.runtime.now()
         claim_state.admitted = True
         if claim_state.under_way:
             self.renewer.promote(claim_state)
@@ -260,7 +264,7 @@ class Session(EngineClient):
         if not claim_state.renews:
             claim_state.due = NEVER_S
         if claim_state.max_hold_s is not None:
-            claim_state.hold_until = self.runtime.now() + claim_state.max_hold_s
+            claim_state.hold_until = claim_state.admitted_at + claim_state.max_hold_s
             self.renewer.reschedule(claim_state)
         if claim_state.life is not None:
             claim_state.report("held")

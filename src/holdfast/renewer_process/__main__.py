@@ -18,10 +18,9 @@ from typing import Any, NamedTuple
 
 from .. import clock
 from ..contract import BlockingLink, Engine
-from ..core.claim_state import trusted_s
+from ..core.claim_state import REFUTED, confirms, trusted_s
 from ..core.renewal.queue import LEAST_CALL_S, RenewalCall, RenewalQueue
 from ..engines import engine_for
-from ..model import State
 from .shared_table import TABLE_FD, SharedTable, TableLease
 
 RENEW_SHARE = 1 / 2
@@ -87,9 +86,6 @@ class RenewalLoop:
         self._start = start
         self._renewals: RenewalQueue[SharedLease] = RenewalQueue(MOST_CALL_S)
         self._under_way: set[int] = set()
-        # The leases that the server no longer has. Maps each lease's serial number to its last known deadline. Do not
-        # try to renew such a lease again unless its deadline moves forward.
-        self._gone: dict[int, float] = {}
 
     def run(self, link: BlockingLink) -> None:
         """Renew the parent process's leases whenever it fails to do so in time, until the parent exits. ``link`` is the
@@ -110,10 +106,7 @@ class RenewalLoop:
             return LEAST_PAUSE_S
         now = clock.now()
         leases = [SharedLease(row, lease) for row in range(header.rows) if (lease := self.table.read(row))]
-        numbers = {one.lease.number for one in leases}
-        for number in [number for number in list(self._gone) if number not in numbers]:
-            del self._gone[number]
-        leases = [one for one in leases if self._can_renew(one.lease, now)]
+        leases = [one for one in leases if now < one.lease.deadline and now < one.lease.hold_until]
         if now < header.beat + self.hang_s:
             # A program that hangs must lose its locks, so renew its leases only if its last heartbeat
             # is less than `hang_s` old.
@@ -125,9 +118,6 @@ class RenewalLoop:
             self._start(partial(self._send, link, call))
         next_due = min((one.due for one in leases if one.due > now), default=now + MOST_PAUSE_S)
         return max(LEAST_PAUSE_S, min(header.check_s, next_due - now, MOST_PAUSE_S))
-
-    def _can_renew(self, lease: TableLease, now: float) -> bool:
-        return now < lease.deadline and now < lease.hold_until and lease.deadline > self._gone.get(lease.number, 0.0)
 
     def _send(self, link: BlockingLink, call: RenewalCall[SharedLease]) -> None:
         answered = False
@@ -152,11 +142,8 @@ class RenewalLoop:
                 continue
             for claim_id, status in reply.items():
                 one = by_id[claim_id]
-                if status.state is State.GONE:
-                    self._gone[one.lease.number] = one.lease.deadline
-                else:
-                    deadline = sent + trusted_s(one.lease.claim.ttl_s)
-                    self.table.write_renewal(one.row, one.lease.number, deadline)
+                deadline = sent + trusted_s(one.lease.claim.ttl_s) if confirms(status, one.lease.token) else REFUTED
+                self.table.write_renewal(one.row, one.lease.number, deadline)
         return answered
 
     def listen(self) -> None:

@@ -274,4 +274,11 @@ def _kill(pid: int, ours: socket.socket) -> None:
 
 
 def _table_lease(number: int, claim_state: ClaimState) -> TableLease:
-    return TableLease(number, claim_state.deadline, claim_state.hold_until, claim_state.turnstile, claim_state.claim)
+    return TableLease(
+        number,
+        claim_state.deadline,
+        claim_state.hold_until,
+        claim_state.turnstile,
+        claim_state.claim,
+        claim_state.token,
+    )

@@ -18,6 +18,7 @@ import tempfile
 import zlib
 from typing import NamedTuple
 
+from ..core.claim_state import REFUTED
 from ..model import Claim, Turnstile
 
 ROWS = 1 << 15
@@ -75,6 +76,7 @@ class TableLease(NamedTuple):
     """When to stop renewing the lease."""
     turnstile: Turnstile
     claim: Claim
+    token: int
 
 
 class SharedTable:
@@ -121,7 +123,7 @@ class SharedTable:
         """
         turnstile, claim = lease.turnstile, lease.claim
         fields = (lease.number, lease.deadline, lease.hold_until, turnstile.kind, turnstile.name, turnstile.capacity,
-                  turnstile.announces, claim.id, claim.weight, claim.ttl_s, claim.inbox)  # fmt: skip
+                  turnstile.announces, claim.id, claim.weight, claim.ttl_s, claim.inbox, lease.token)  # fmt: skip
         text = marshal.dumps(fields)
         assert len(text) <= LEASE_BYTES - _PREFIX.size, "names have MAX_NAME_BYTES at most"
         self._write(_start_of(row), text)
@@ -156,14 +158,17 @@ class SharedTable:
         """Return the lease in one row of the shared-memory table, or None if the row is empty or being written.
 
         The main program and the helper process that renews its leases each write an expiry time. The returned
-        lease has the later of the two.
+        lease has the later of the two, or `REFUTED` once the helper has written that.
         """
         text = self._read(_start_of(row), LEASE_BYTES)
         if not text:
             return None
-        number, deadline, hold_until, kind, name, capacity, announces, id, weight, ttl_s, inbox = marshal.loads(text)
-        turnstile, claim = Turnstile(kind, name, capacity, announces), Claim(id, weight, ttl_s, inbox)
-        return TableLease(number, max(deadline, self.renewed_until(row, number)), hold_until, turnstile, claim)
+        number, deadline, hold_until, kind, name, capacity, announces, *claim, token = marshal.loads(text)
+        renewed = self.renewed_until(row, number)
+        deadline = REFUTED if renewed == REFUTED else max(deadline, renewed)
+        return TableLease(
+            number, deadline, hold_until, Turnstile(kind, name, capacity, announces), Claim(*claim), token
+        )
 
     def write_renewal(self, row: int, number: int, deadline: float) -> None:
         """Record in shared memory that a lease was renewed until ``deadline``. ``number`` identifies the lease, and

@@ -10,7 +10,7 @@ from ... import model
 from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal, State
 from ...runtime import Runtime
-from ..claim_state import ClaimState
+from ..claim_state import ClaimState, confirms
 from .helper import RenewalHelper
 from .log_lines import ClaimWarnings
 from .releases import BackgroundReleases
@@ -109,6 +109,10 @@ class ClaimRegistry(ABC):
         if status.state is State.GONE:
             self.mark_gone(claim_state)
             return
+        if claim_state.admitted and not confirms(status, claim_state.token):
+            if claim_state.is_refuted_by(sent, status):
+                self.mark_refuted(claim_state)
+            return  # an outdated reply extends nothing, so the claim stays due
         self.acknowledge(claim_state, sent, status)
         if self.helper is not None:
             self.helper.update(claim_state)
@@ -151,6 +155,12 @@ class ClaimRegistry(ABC):
             claim_state,
             f"{self.engine.capabilities.engine} no longer has a record of the lease: it expired or was evicted",
         )
+
+    def mark_refuted(self, claim_state: ClaimState) -> None:
+        """End a lease whose claim the engine has, but not as its holder knows it, and take the claim out of the queue."""
+        engine = self.engine.capabilities.engine
+        self.lose(claim_state, f"{engine} did not confirm the lease: it was evicted, or forgotten in a failover")
+        self.release_later(claim_state, self.runtime.now())
 
     # The following methods handle the end of a lease.
 

@@ -16,7 +16,7 @@ from ...contract import Engine
 from ...messages import get_logger
 from ...model import NEVER_S, Signal, State
 from ...runtime import Runtime
-from ..claim_state import ClaimState
+from ..claim_state import REFUTED, ClaimState
 from .due import DueRenewals
 from .helper import RenewalHelper
 from .log_lines import some_of
@@ -155,7 +155,10 @@ class Renewer(ClaimRegistry):
         elif self.claim_states.get(claim_state.claim.id) is not claim_state:
             return
         elif claim_state.is_over(now):
-            self.lose(claim_state, "no renewal succeeded in time")
+            if claim_state.helper_deadline is not None and claim_state.helper_deadline() == REFUTED:
+                self.mark_refuted(claim_state)
+            else:
+                self.lose(claim_state, "no renewal succeeded in time")
         elif now >= claim_state.hold_until:
             self.lose(
                 claim_state, f"the lock was held for longer than its option max_hold_s={claim_state.max_hold_s} allows"
