@@ -14,7 +14,7 @@ from ..hooks.event import Hook, LeaseLife
 from ..messages import get_logger
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
 from ..runtime import Mailbox, Runtime
-from .claim_state import ClaimState
+from .claim_state import ClaimState, trusted_s
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases
 
@@ -225,9 +225,18 @@ class Session(EngineClient):
 
     async def _renew_now(self, claim_state: ClaimState, give_up_at: float) -> ClaimStatus:
         self.refuse_closed()
-        sent = self.runtime.now()
-        (request,) = self.engine.renew([(claim_state.turnstile, claim_state.claim)])
-        status = (await self.call(request, give_up_at))[claim_state.claim.id]
+        claim = claim_state.claim
+        (request,) = self.engine.renew([(claim_state.turnstile, claim)])
+
+        async def attempt(timeout_s: float) -> tuple[float, ClaimStatus]:
+            # Each attempt renews the claim anew, so the lease counts from the one that is answered.
+            sent = self.runtime.now()
+            status = (await self.runtime.call(request, timeout_s))[claim.id]
+            if status.state is State.ADMITTED and self.runtime.now() >= sent + trusted_s(claim.ttl_s):
+                raise OutcomeUnknown(f"the reply took longer than the lease of {claim.ttl_s:g} s; raise ttl_s")
+            return sent, status
+
+        sent, status = await self.retry(request.op, attempt, give_up_at)
         if status.state is State.GONE:
             claim_state.first_sent = None
         elif claim_state.is_refuted_by(sent, status):
@@ -250,6 +259,10 @@ class Session(EngineClient):
             self.renewer.mark_wanted(claim_state)
         if claim_state.life is not None and status.state is State.WAITING:
             claim_state.report("waiting")
+
+    def stands(self, claim_state: ClaimState) -> bool:
+        """Return whether a claim is still being renewed, and has not expired."""
+        return claim_state.claim.id in self.claim_states and self.runtime.now() < claim_state.deadline
 
     def mark_held(self, claim_state: ClaimState) -> None:
         """Record that this client now holds the lock that it requested with ``claim_state``.

@@ -13,7 +13,7 @@ from ...pickling import OneInProcess
 from ..claim_state import ClaimState
 from ..session import Session, lost_message
 from .options import LockSpec, check_timeout, deadline
-from .waiting import Strategy
+from .waiting import Strategy, timeout_of
 
 L = TypeVar("L", bound="LeaseBase")
 
@@ -36,6 +36,11 @@ async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy,
     give_up_at = NEVER_S if timeout_s is None else deadline(session.runtime, timeout_s)
     try:
         await strategy.take(session, claim_state, give_up_at)
+        while not session.stands(claim_state):
+            # The claim was admitted, but it ended before this task or thread got to run again.
+            if session.runtime.now() >= give_up_at:
+                raise timeout_of(claim_state)
+            await strategy.take(session, claim_state, give_up_at)
     except HoldfastError:
         # Acquiring failed, so remove this client from the lock's queue. Try only once, to avoid delaying the caller
         # further; any retries happen in the background.

@@ -54,7 +54,7 @@ class Queue:
             # its queue of waiting clients.
             if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
                 return
-            raise _timeout(claim_state)
+            raise timeout_of(claim_state)
         if len(session.claim_states) >= CROWD and not session.listening:
             await session.listen(deadline)
         listened = session.listening
@@ -77,7 +77,7 @@ class Queue:
                 continue
             signal = await session.runtime.wait_signal(claim_state.mailbox, deadline)
             if signal is None:
-                raise _timeout(claim_state)
+                raise timeout_of(claim_state)
             left_s = claim_state.deadline - session.runtime.now()
             if signal.kind == model.ADMITTED and trusts and left_s > claim_state.claim.ttl_s / 3:
                 return
@@ -90,7 +90,7 @@ async def _retry(session: Session, claim_state: ClaimState, deadline: float, pau
     while (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
         left_s = deadline - session.runtime.now()
         if left_s <= 0:
-            raise _timeout(claim_state)
+            raise timeout_of(claim_state)
         claim_state.report("waiting")
         await session.runtime.sleep(min(left_s, pauses.pause_s(attempt, session.runtime.random())))
         attempt += 1
@@ -213,11 +213,12 @@ class Adaptive:
             if runtime.now() >= spin_until:
                 break
         if runtime.now() >= deadline:
-            raise _timeout(claim_state)
+            raise timeout_of(claim_state)
         await Queue().take(session, claim_state, deadline)
 
 
-def _timeout(claim_state: ClaimState) -> AcquireTimeout:
+def timeout_of(claim_state: ClaimState) -> AcquireTimeout:
+    """Return the error for a claim that was not admitted in time."""
     return AcquireTimeout(
         f"{claim_state.turnstile.address} was not free in time; this client has left the lock's queue"
     )
