@@ -20,6 +20,8 @@ repeated `leave` for a remembered claim gets the same reply as the first.
 * The fencing tokens of a queue always increase, in the order of admission. Tokens that come from a clock increase even
 after the engine has lost its data, provided that the clock is right.
 * Notifications are only hints. They may be lost, repeated or late. Replies contain the same information.
+* The reply WAITING says when to ask again, because a claim ahead may have expired by then. If a change of the queue
+makes an earlier time necessary, the waiter is sent CHECK. An operation that admits only a batch does the same.
 * The notification WANTED tells a lock's holders that someone else wants the lock. It is sent once, when another claim
 starts to wait or is refused because of ``nowait``.
 * A claim may get the lock while others still wait. Its client is then sent WANTED just before ADMITTED, and so knows
@@ -52,6 +54,9 @@ TOMBSTONE_S = 900.0
 """How many seconds the server remembers a cancelled lock request, in order to refuse a late copy of it. TCP may deliver
 a delayed copy for this long.
 """
+
+UNRENEWED_SHARE = 0.6
+"""A waiting claim is renewed while more than this share of its TTL is left. It learns by itself what happens later."""
 
 
 @dataclass(frozen=True, slots=True)

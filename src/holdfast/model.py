@@ -254,6 +254,7 @@ class Signal(NamedTuple):
 
 ADMITTED = "admitted"  # the client's request for the lock was granted
 WANTED = "wanted"  # other clients are waiting for a lock that this client holds
+CHECK = "check"  # the waiting claim should ask again: what is ahead of it may end sooner than it was told
 CHANGED = "changed"  # a client joined or left the queue of a watched lock or group
 UNSURE = "unsure"  # the connection that keeps the client's leases alive broke, so they may be lost
 GONE = "gone"  # the server no longer has this client's entry in the lock's queue

@@ -76,6 +76,7 @@ class ClaimState:
         "admitted",
         "admitted_at",
         "check_at",
+        "check_signalled_at",
         "claim",
         "deadline",
         "due",
@@ -138,6 +139,7 @@ class ClaimState:
         self.due = NEVER_S
         # The time at which a waiting client will next ask the server whether it has got the lock.
         self.check_at = NEVER_S
+        self.check_signalled_at = -NEVER_S  # when the engine last told it to ask again
         self.hold_until = NEVER_S
         # When to next consider releasing a lock that the client is only keeping for reuse (sticky=True).
         self.release_at = NEVER_S

@@ -221,6 +221,8 @@ class EngineClient:
                 self.renewer.mark_unsure(claim_state, "the connection broke")
                 claim_state.due = self.runtime.now()
                 self.renewer.reschedule(claim_state)
+            elif signal.kind == model.CHECK:
+                self.renewer.check_now(claim_state)
             elif signal.kind == model.GONE:
                 self.renewer.mark_gone(claim_state)
             else:

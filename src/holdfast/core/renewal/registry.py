@@ -97,9 +97,8 @@ class ClaimRegistry(ABC):
         ``sent`` is the time at which the request was sent.
         """
         claim_state.acknowledge(sent, status, self.renew_share)
-        if sent < self.signals_missed_at and status.state is State.WAITING:
-            # Notifications may have been lost since this request was sent, including the one that grants the lock. So
-            # ask the server for the status again now.
+        if status.state is State.WAITING and sent < max(self.signals_missed_at, claim_state.check_signalled_at):
+            # Since this request was sent, signals may have been lost, or one has said that the reply is outdated.
             claim_state.check_at = self.runtime.now()
 
     def handle_reply(self, claim_state: ClaimState, status: ClaimStatus, sent: float) -> None:
@@ -124,6 +123,14 @@ class ClaimRegistry(ABC):
                 claim_state.mailbox.post(Signal(model.ADMITTED, claim_state.claim.id))
         if status.wanted:
             self.mark_wanted(claim_state)
+
+    def check_now(self, claim_state: ClaimState) -> None:
+        """Ask the engine about a waiting claim at once."""
+        if not claim_state.admitted:
+            claim_state.check_signalled_at = now = self.runtime.now()
+            if claim_state.deadline < NEVER_S:  # otherwise the reply to its enter is still to come
+                claim_state.check_at = now
+                self.reschedule(claim_state)
 
     def mark_wanted(self, claim_state: ClaimState) -> None:
         """Record that other clients wait for a lock that this client holds."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from ... import model
-from ...contract import TOMBSTONE_S
+from ...contract import TOMBSTONE_S, UNRENEWED_SHARE
 from ...core import turnstile as rule
 from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Snapshot, State, Turnstile
 
@@ -207,7 +207,10 @@ class QueueChange:
     # The following methods are the steps from which the operations on a lock's queue are built.
 
     def admit(self) -> None:
-        """Give the lock to the next clients in the queue, and notify them."""
+        """Admit the waiters that fit, and signal them.
+
+        The waiter that is then the first is told to ask again if a holder's lease ends before its own renewal is due.
+        """
         self.changed = True
         entries = list(self.claims.values())
         count = rule.admitted((entry.claim.weight, entry.capacity) for entry in entries)
@@ -217,6 +220,10 @@ class QueueChange:
         if count < len(entries):
             self.mark_wanted()
         self.signals += [(entry.claim.inbox, Signal(model.ADMITTED, entry.claim.id)) for entry in new]
+        if 0 < count < len(entries):
+            first = entries[count]
+            if min(holder.ends_at for holder in entries[:count]) < first.ends_at - first.claim.ttl_s * UNRENEWED_SHARE:
+                self.signals.append((first.claim.inbox, Signal(model.CHECK, first.claim.id)))
         self._announce()
 
     def mark_wanted(self) -> None:
@@ -243,7 +250,10 @@ class QueueChange:
             wanted = entry.wanted or not all(other.admitted for other in self.claims.values())
             return ClaimStatus(State.ADMITTED, entry.token, wanted)
         ahead = _ahead(self.claims.values(), entry)
-        ends = [other.ends_at for other in ahead if ahead[-1].admitted or other is ahead[-1]]
+        holders = sorted(other.ends_at for other in ahead if other.admitted)
+        # The waiter at position n checks when the waiter ahead of it expires, or when n + 1 holders have expired.
+        rank = len(ahead) - len(holders)
+        ends = holders[rank : rank + 1] + ([ahead[-1].ends_at] if rank else [])
         return ClaimStatus(State.WAITING, entry.token, check_in_s=min(ends, default=NEVER_S) - self._moment.now)
 
 

@@ -303,7 +303,7 @@ def _read_strings(data: bytes, at: int, items: list[Any], count: int) -> int:
     return at
 
 
-_SIGNALS = {b"a": (model.ADMITTED,), b"w": (model.WANTED,), b"b": (model.WANTED, model.ADMITTED)}
+_SIGNALS = {b"a": (model.ADMITTED,), b"w": (model.WANTED,), b"b": (model.WANTED, model.ADMITTED), b"c": (model.CHECK,)}
 """Maps the first byte of a Pub/Sub message to the kinds of lock notification that the message carries.
 
 For example, "a" means that the lock was granted. The rest of the message is the id of the lock request.

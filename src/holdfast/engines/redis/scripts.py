@@ -45,7 +45,7 @@ from __future__ import annotations
 
 import hashlib
 
-from ...contract import LAYOUT
+from ...contract import LAYOUT, UNRENEWED_SHARE
 
 
 class Script:
@@ -66,6 +66,7 @@ class Script:
 
 
 LAYOUT_LINE = f"local LAYOUT = '{LAYOUT}'"
+_CONSTANTS = f"{LAYOUT_LINE}\nlocal UNRENEWED_SHARE = {UNRENEWED_SHARE}"
 
 TOKENS = r"""
 -- Return whether `value`, read from a lock's key ``t``, was written by a client of holdfast's first release. Newer
@@ -205,19 +206,36 @@ local function remove(s, id, token, weight)
   end
 end
 
+-- Return whether the first waiter fits, and then its id, token, weight, TTL and channel. There must be a waiter.
+local function first_fits(s)
+  local id = call('ZRANGE', s.w, 0, 0)[1]
+  local token, weight, ttl, _, channel, _, _, capacity = record(s, id)
+  -- Requests from holdfast's first release store no capacity. Such a request was within the capacity when it was
+  -- made, so use at least its weight. Otherwise it could wait forever.
+  s.capacity = capacity or math.max(s.capacity, weight)
+  return s.load + weight <= s.capacity, id, token, weight, ttl, channel
+end
+
+-- Return when the lease ends that is number `index` in the order of the holders' ends, or nil if there are fewer.
+local function holder_end(s, index)
+  return tonumber(call('ZRANGE', s.a, index, index, 'WITHSCORES')[2])
+end
+
 -- Grant the lock to the waiters that now fit, in token order. Call this after removing others. Each new holder gets one
 -- message, which starts with 'b' if others are still waiting, and otherwise with 'a'.
+--
+-- The waiter that is then the first gets 'c', which makes it ask again, in two cases: it fits but the batch is full,
+-- so that its renewal has to go on; or a holder's lease ends before that renewal is due.
 local function admit(s)
   local admitted, was_empty = {}, s.admitted == 0
-  for _ = 1, BATCH do
-    if s.waiting == 0 then break end
-    local id = call('ZRANGE', s.w, 0, 0)[1]
-    local token, weight, _, _, channel, _, _, capacity = record(s, id)
-    -- Requests from holdfast's first release store no capacity. Such a request was within the capacity when it was
-    -- made, so use at least its weight. Otherwise it could wait forever.
-    s.capacity = capacity or math.max(s.capacity, weight)
-    if s.load + weight > s.capacity then break end
-    call('ZADD', s.a, call('ZSCORE', s.e, id), id)
+  while s.waiting > 0 do
+    local fits, id, token, weight, ttl, channel = first_fits(s)
+    local ends = call('ZSCORE', s.e, id)
+    if not fits or #admitted == BATCH then
+      if fits or (holder_end(s, 0) or math.huge) < ends - ttl * UNRENEWED_SHARE then message(channel, 'c' .. id) end
+      break
+    end
+    call('ZADD', s.a, ends, id)
     call('ZREM', s.w, id)
     call('ZREM', s.e, id)
     s.load, s.admitted, s.waiting, s.top = s.load + weight, s.admitted + 1, s.waiting - 1, token
@@ -246,7 +264,7 @@ end
 
 -- Load the queue whose five keys start at KEYS[offset + 1], and remove expired requests. Return the queue's summary and
 -- the packed record of the request `id`, or nil if the queue is empty. If the queue is stored in a different format,
--- return nil, nil and that format's version.
+-- return nil, nil and that format's version. Only a batch of expired claims is removed; `s.swept` says that some were.
 local function fetch(offset, id)
   local h = KEYS[offset + 1]
   local found = call('HMGET', h, 'v', 's', 'c' .. id)
@@ -265,6 +283,7 @@ local function fetch(offset, id)
       if one == id then claim = nil end
       remove(s, one, record(s, one))
     end
+    s.swept = true
     admit(s)
     if s.admitted + s.waiting == 0 then return nil end
   end
@@ -272,7 +291,7 @@ local function fetch(offset, id)
 end
 
 -- Tell the holders that another client wants the lock. Those with a token up to `s.wanted` have already been told.
--- Return whether the queue's summary changed.
+-- Holders beyond the first batch learn it from their next renewal. Return whether the queue's summary changed.
 local function mark_wanted(s)
   if s.wanted >= s.top then return false end
   for _, id in ipairs(call('ZRANGE', s.a, 0, BATCH - 1)) do
@@ -288,18 +307,19 @@ end
 --   2. the token
 --   3. 1 if it holds the lock and another client wants it, otherwise 0
 --   4. in how many ms a waiter should check again; -1 means never
--- `rank` is the request's position among the waiters, if the caller knows it.
+-- `rank` is the request's position among the waiters, if the caller knows it. The waiter at position n checks when the
+-- waiter ahead of it expires, or when n + 1 holders have expired.
 local function status(s, id, token, admitted, rank)
   if admitted then
     local wanted = (s.waiting > 0 or token <= s.wanted) and 1 or 0
     return string.format('1 %.0f %d -1', token, wanted)
   end
   rank = rank or call('ZRANK', s.w, id)
-  local ends
-  if rank == 0 then
-    ends = call('ZRANGE', s.a, 0, 0, 'WITHSCORES')[2]
-  else
-    ends = call('ZSCORE', s.e, call('ZRANGE', s.w, rank - 1, rank - 1)[1])
+  local ends = rank < s.admitted and holder_end(s, rank)
+  if rank > 0 then
+    ends = math.min(ends or math.huge, call('ZSCORE', s.e, call('ZRANGE', s.w, rank - 1, rank - 1)[1]))
+  elseif s.load < s.capacity and first_fits(s) then
+    ends = now
   end
   return string.format('2 %.0f 0 %d', token, ends and math.max(0, math.ceil(ends - now)) or -1)
 end
@@ -312,7 +332,7 @@ end
 #   2: like 1, but if they are gone and the queue is empty, tell the caller to use the newer, faster script instead
 #   3: always assume that there are old clients
 ENTER = Script(
-    LAYOUT_LINE,
+    _CONSTANTS,
     _COMMON,
     TOKENS,
     r"""
@@ -322,6 +342,8 @@ if layout then
   if ARGV[11] == '3' and layout == LAYOUT .. '.1' then next_token(KEYS[7], nil, 0, true) end
   return 'L ' .. layout
 end
+-- A claim that does not wait cannot come back for the next batch of expired claims, so they go until it fits.
+while nowait == '1' and s and s.swept and (s.waiting > 0 or s.load + weight > capacity) do s, claim = fetch(0, id) end
 if call('EXISTS', KEYS[6]) == 1 then return publish('5 0 0 -1') end
 local resizable = ARGV[10] == '1'
 if s and s.capacity ~= capacity and not resizable then return publish('C ' .. s.capacity) end
@@ -364,7 +386,7 @@ return publish(status(s, id, token, fits, s.waiting - 1))
 )
 
 LEAVE = Script(
-    LAYOUT_LINE,
+    _CONSTANTS,
     _COMMON,
     r"""
 local id, tombstone = ARGV[1], ARGV[2]
@@ -388,7 +410,7 @@ return publish(existed)
 )
 
 RENEW = Script(
-    LAYOUT_LINE,
+    _CONSTANTS,
     _COMMON,
     r"""
 local replies = {}
@@ -405,8 +427,10 @@ for i = 1, #ARGV / 3 do
     end
     local admitted = s.waiting == 0 or call('ZSCORE', s.a, id)
     call('ZADD', admitted and s.a or s.e, now + ttl, id)
-    if not admitted and capacity and (capacity ~= s.capacity or s.load == 0) then
-      admit(s)  -- a client of the first release may have passed over claims with another capacity
+    -- Waiters may fit because a batch was full, or because a client of the first release passed over claims with
+    -- another capacity.
+    if not admitted and (capacity or s.load < s.capacity) and first_fits(s) then
+      admit(s)
       admitted = call('ZSCORE', s.a, id)
     end
     s.last, s.longest = math.max(s.last, now + ttl), math.max(s.longest, ttl)
@@ -421,7 +445,7 @@ return publish(table.concat(replies, ' '))
 )
 
 LOOK = Script(
-    LAYOUT_LINE,
+    _CONSTANTS,
     _COMMON,
     r"""
 local s, _, layout = fetch(0, '')
@@ -436,7 +460,7 @@ local reply, fields, newest = {s.capacity}, call('HGETALL', s.h), 0
 for i = 1, #fields, 2 do
   local id = string.sub(fields[i], 2)
   local one = ends[id]
-  if one and string.sub(fields[i], 1, 1) == 'c' then
+  if one and one[2] > now and string.sub(fields[i], 1, 1) == 'c' then
     local token, weight, _, since, _, owner, payload, capacity = unpack(fields[i + 1])
     if capacity and token > newest then newest, reply[1] = token, capacity end
     reply[#reply + 1] = {id, string.format('%.0f', token), weight, one[1], owner, payload,
@@ -448,7 +472,7 @@ return publish(reply)
 )
 
 COUNT_CLAIMS = Script(
-    LAYOUT_LINE,
+    _CONSTANTS,
     _COMMON,
     r"""
 local reply = {}
