@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from holdfast.contract import Capabilities
+from holdfast.core.claim_state import ClaimState
 from holdfast.core.groups import group as groups
 from holdfast.core.groups.failure_detector import THRESHOLD
+from holdfast.core.groups.rejoining import MembershipBase
 from holdfast.core.groups.roster import Member
 from holdfast.core.groups.watch import LOOK_S
-from holdfast.core.locks.lease import LeaseBase
 from holdfast.engines.memory import CAPABILITIES
 from holdfast.errors import HoldfastError
 from holdfast.lab.checkers import Verdict
@@ -26,6 +27,35 @@ WATCHERS = 2
 def group(name: str) -> Turnstile:
     """Return the identifier under which the server stores the members of the group ``name``."""
     return groups.group_turnstile(CAPABILITIES, name)
+
+
+class Membership(MembershipBase):
+    """A membership that records each of its leases in the history. Its payload identifies it."""
+
+    held: Held
+
+    def __init__(self, host: Host, turnstile: Turnstile) -> None:
+        self._host, self.key, self.payload = host, turnstile.address, host.new_id().encode()
+        super().__init__(host.session, groups.new_member(host.session, turnstile, self.payload, host.ttl_s()))
+
+    async def join(self) -> bool:
+        """Join the group, and return whether that succeeded."""
+        host, id = self._host, self.payload.decode()
+        host.note("ask", key=self.key, id=id, weight=0)
+        try:
+            with Exposed(host):
+                await self._join()
+        except (HoldfastError, Interrupted) as trouble:
+            host.note("gave_up", key=self.key, id=id, why=type(trouble).__name__)
+            return False
+        check_acquired(host, self._claim_state)
+        self.held = host.own(id, self.key, self._claim_state, self)
+        return True
+
+    def _rejoined(self, claim_state: ClaimState) -> None:
+        super()._rejoined(claim_state)
+        self._host.write_lost(self.held)
+        self.held = self._host.own(self._host.new_id(), self.key, claim_state, self)
 
 
 class Group(Workload):
@@ -52,30 +82,16 @@ class Group(Workload):
             host.runtime.spawn(self._watch_events(host) if host.index else self._watch_members(host), "watch")
 
     async def round(self, host: Host) -> bool:
-        held = await self._join(host)
-        if held is None:
+        membership = Membership(host, group(host.key()))
+        if not await membership.join():
             return False
+        joined = host.memory.setdefault("joined", {})
+        joined[membership.payload] = membership.key
         await do_work(host)
         if host.rounds_left <= 1 and host.random.random() < 0.5:
             return True  # finish without leaving the group
-        del host.memory["joined"][held.claim_state.claim.payload]
-        return await release_lease(host, held)
-
-    async def _join(self, host: Host) -> Held | None:
-        """Join a group, and record whether that succeeded."""
-        session, turnstile, id = host.session, group(host.key()), host.new_id()
-        host.note("ask", key=turnstile.address, id=id, weight=0)
-        claim_state = groups.new_member(session, turnstile, id.encode(), host.ttl_s())
-        lease = LeaseBase(session, claim_state)
-        try:
-            with Exposed(host):
-                await groups.join(session, claim_state)
-        except (HoldfastError, Interrupted) as trouble:
-            host.note("gave_up", key=turnstile.address, id=id, why=type(trouble).__name__)
-            return None
-        check_acquired(host, claim_state)
-        host.memory.setdefault("joined", {})[id.encode()] = turnstile.address
-        return host.own(id, turnstile.address, claim_state, lease)
+        del joined[membership.payload]
+        return await release_lease(host, membership.held, membership._leave)
 
     def differences(self, host: Host, queues: Queues) -> Iterator[Difference]:
         """Yield the members that have not left and are not in their group. A member is known by its payload."""

@@ -11,8 +11,8 @@ from typing import Self
 from ..core.groups import group as groups
 from ..core.groups.failure_detector import THRESHOLD
 from ..core.groups.group import HealthBase
+from ..core.groups.rejoining import MembershipBase
 from ..core.groups.roster import Member, MemberEvent
-from ..core.locks import lease as leases
 from ..model import Turnstile
 from ..runtimes.threads import drive
 from .lease import Lease
@@ -28,20 +28,19 @@ class Group:
     def __init__(self, client: ClientBase, turnstile: Turnstile) -> None:
         self._client, self._turnstile = client, turnstile
 
-    def join(self, payload: bytes = b"", ttl_s: float | None = None) -> Lease:
-        """Add this process to the group, and return a lease that represents its membership.
+    def join(self, payload: bytes = b"", ttl_s: float | None = None) -> Membership:
+        """Add this process to the group, and return its membership.
 
-        The membership lasts until the lease is released or lost, or the client is closed. Discarding the returned
-        object does not end it. ``payload``, at most 4096 bytes, is shown to all who list the members.
+        The membership lasts until it is released or the client is closed, also beyond an outage. Discarding the
+        returned object does not end it. ``payload``, at most 4096 bytes, is shown to all who list the members.
 
         If this process dies, it stays listed for at most ``ttl_s`` seconds. The default is 15. On engines that tie
         leases to a client session, such as ZooKeeper, it is the session timeout.
         """
         session = self._client.session
-        claim_state = groups.new_member(session, self._turnstile, payload, ttl_s)
-        lease = Lease(session, claim_state)
-        drive(groups.join(session, claim_state))
-        return leases.hand_out(lease)
+        membership = Membership(session, groups.new_member(session, self._turnstile, payload, ttl_s))
+        drive(membership._join())  # pyright: ignore[reportPrivateUsage]
+        return membership
 
     def members(self, timeout_s: float | None = None) -> list[Member]:
         """Return the live members of this group of processes, in the order in which they joined.
@@ -93,6 +92,23 @@ class Group:
         health = Health(self._client.session, self._turnstile, threshold)
         drive(health._open())  # pyright: ignore[reportPrivateUsage]
         return health
+
+
+class Membership(MembershipBase, Lease):
+    """The lease with which this process is a member of a group. `Group.join` returns one.
+
+    If the lease is lost, by an outage or an eviction, the process joins again in the background, as a member with a new
+    id and token. Until then the state is LOST, and `on_lost` and `wait_lost` report that as for any lease.
+    """
+
+    __slots__ = ()
+
+    def release(self) -> None:
+        """Leave the group for good. A second call does nothing.
+
+        Raises `LeaseLost` if the lease is lost at the moment. The process does not join again then, either.
+        """
+        self._leave()
 
 
 class Health(HealthBase):
