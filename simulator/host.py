@@ -214,6 +214,7 @@ class Host:
         why, at = "released", self.environment.scheduler.now
         if held.lost_at is not None:
             why, at = "told", held.lost_at
+        held.claim_state.is_over(self.clock.now())  # this brings the deadline of an attached lease up to date
         deadline = self.clock.true(held.claim_state.deadline) - 2e-9 if held.claim_state.deadline < 1e300 else at
         if deadline < at:
             why, at = "deadline", deadline

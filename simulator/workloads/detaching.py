@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import NamedTuple
 
 from holdfast.contract import Capabilities
-from holdfast.core.locks import lease as leases
+from holdfast.core.locks import detaching
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.options import LockSpec
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Misuse
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import Turnstile
@@ -52,7 +53,7 @@ class Detaching(Workload):
         """Detach a lease, and deliver its message once or twice, each time to any host."""
         host.write_lost(held)
         try:
-            text = await leases.detach(host.session, held.claim_state)
+            text = await detaching.detach(host.session, held.claim_state)
         except HoldfastError:
             await release_lease(host, held)
             return
@@ -72,16 +73,18 @@ class Detaching(Workload):
         host.note("ask", key=message.key, id=id)
         try:
             with Exposed(host):
-                claim_state = leases.parse_detached(session, message.text)
+                detached = detaching.parse(session, message.text)
+                claim_state = detached.claim_state
                 lease = LeaseBase(session, claim_state)
-                await leases.attach(session, claim_state)
+                await detaching.attach(session, detached)
         except (HoldfastError, Interrupted) as trouble:
             host.note("gave_up", key=message.key, id=id, why=type(trouble).__name__)
             return
         check_acquired(host, claim_state)
         # The lease keeps its token, so the token stays out of the history. An attached lease is always renewed.
         held = host.own(id, message.key, claim_state, lease, token=False, renews=True, max_hold_s=message.max_hold_s)
-        await read_modify_write(host, held)
+        with contextlib.suppress(Misuse):  # the host has finished its own rounds, and closed its client
+            await read_modify_write(host, held)
         if host.random.random() < 0.3 and not host.environment.is_finished:
             await self._pass_on(host, held, message.max_hold_s)
         else:

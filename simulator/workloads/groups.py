@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from holdfast.contract import Capabilities
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.groups import group as groups
+from holdfast.core.groups import rejoining
 from holdfast.core.groups.failure_detector import THRESHOLD
 from holdfast.core.groups.rejoining import MembershipBase
 from holdfast.core.groups.roster import Member
@@ -44,7 +45,7 @@ class Membership(MembershipBase):
         host.note("ask", key=self.key, id=id, weight=0)
         try:
             with Exposed(host):
-                await self._join()
+                await rejoining.join(self)
         except (HoldfastError, Interrupted) as trouble:
             host.note("gave_up", key=self.key, id=id, why=type(trouble).__name__)
             return False
@@ -91,7 +92,7 @@ class Group(Workload):
         if host.rounds_left <= 1 and host.random.random() < 0.5:
             return True  # finish without leaving the group
         del joined[membership.payload]
-        return await release_lease(host, membership.held, membership._leave)
+        return await release_lease(host, membership.held, lambda: rejoining.leave(membership))
 
     def differences(self, host: Host, queues: Queues) -> Iterator[Difference]:
         """Yield the members that have not left and are not in their group. A member is known by its payload."""

@@ -14,7 +14,7 @@ from holdfast import model
 from holdfast.core import cell
 from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.groups.group import group_turnstile, watch
-from holdfast.core.locks import lease
+from holdfast.core.locks import detaching, lease
 from holdfast.core.locks.options import LockSpec
 from holdfast.core.renewal import log_lines, releases
 from holdfast.engines.memory import MemoryEngine
@@ -298,9 +298,9 @@ async def failing(*args: Any) -> bool:
 
 
 def attached(runtime: Runtime, text: str) -> ClaimState:
-    claim_state = lease.parse_detached(runtime.session, text)
-    drive(lease.attach(runtime.session, claim_state))
-    return claim_state
+    detached = detaching.parse(runtime.session, text)
+    drive(detaching.attach(runtime.session, detached))
+    return detached.claim_state
 
 
 def test_a_detached_lease_is_kept_by_nobody_until_it_is_attached(runtime: Runtime) -> None:

@@ -12,6 +12,7 @@ from ..core import election as elections
 from ..core import rate_limit
 from ..core.election import OnUnsure
 from ..core.groups import group as groups
+from ..core.locks import detaching
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
 from ..core.locks.options import CommonLockOptions, LockOptions, deadline
@@ -139,13 +140,16 @@ class Client(AsyncClientBase):
     async def attach(self, text: str) -> Lease:
         """Take over a lease from another process, and return it. ``text`` is what `Lease.detach` returned there.
 
-        The lease is renewed from now on, until it is released. Raises `LeaseLost` if it has expired, and `Misuse` if
-        ``text`` is not a detached lease of this engine.
+        The lease is renewed from now on, until it is released, also if it was acquired with ``renew=False``. Its
+        ``max_hold_s`` still counts from the acquisition.
+
+        Raises `LeaseLost` if the lease has ended or has been attached before, as when a message is delivered twice.
+        Raises `Misuse` if ``text`` is not a detached lease of this engine.
         """
         session = self.session
-        claim_state = leases.parse_detached(session, text)
-        lease = Lease(session, claim_state)
-        await leases.attach(session, claim_state)
+        detached = detaching.parse(session, text)
+        lease = Lease(session, detached.claim_state)
+        await detaching.attach(session, detached)
         return leases.hand_out(lease)
 
     async def ping(self, timeout_s: float | None = None) -> None:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from typing import Self
 
 from ..core.groups import group as groups
+from ..core.groups import rejoining
 from ..core.groups.failure_detector import THRESHOLD
 from ..core.groups.group import HealthBase
 from ..core.groups.rejoining import MembershipBase
@@ -37,7 +38,7 @@ class Group:
         """
         session = self._client.session
         membership = Membership(session, groups.new_member(session, self._turnstile, payload, ttl_s))
-        await membership._join()  # pyright: ignore[reportPrivateUsage]
+        await rejoining.join(membership)
         return membership
 
     async def members(self, timeout_s: float | None = None) -> list[Member]:
@@ -106,7 +107,7 @@ class Membership(MembershipBase, Lease):
 
         Raises `LeaseLost` if the lease is lost at the moment. The process does not join again then, either.
         """
-        await self._leave()
+        await rejoining.leave(self)
 
 
 class Health(HealthBase):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import TracebackType
 from typing import NoReturn, Self
 
+from ..core.locks import detaching
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
 from ..core.session import lost_message
@@ -35,7 +36,7 @@ class Lease(AsyncLeaseBase):
         because the client keeps such a lease for reuse. Raises `Unsupported` if the engine ties leases to their
         client's connection or session.
         """
-        return await leases.detach(self._session, self._claim_state)
+        return await detaching.detach(self._session, self._claim_state)
 
     async def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until the lease is lost, and return True.

@@ -97,6 +97,7 @@ class ClaimState:
         "renewing",
         "renews",
         "scheduled_at",
+        "ticket",
         "token",
         "turnstile",
         "under_way",
@@ -146,6 +147,7 @@ class ClaimState:
         self.scheduled_at = NEVER_S
         self.under_way: UnderWay = ""
         self.observer: ClaimObserver | None = None
+        self.ticket: ClaimState | None = None  # an attached lease holds only as long as this claim
         self.openings = 0
         self.handle: weakref.ref[Any] | None = None  # the user's lease object
         self.life: LeaseLife | None = None
@@ -192,6 +194,8 @@ class ClaimState:
             # The second renewer may have extended the lease, or have been told that it has ended.
             until = self.helper_deadline()
             self.deadline = min(self.deadline, now) if until == REFUTED else max(self.deadline, until)
+        if self.ticket is not None and not self.ended and self.ticket.is_over(now):
+            self.deadline = min(self.deadline, self.ticket.deadline)
         return now >= self.deadline
 
     @property

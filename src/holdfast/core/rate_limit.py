@@ -12,6 +12,7 @@ from ..contract import Capabilities
 from ..errors import HoldfastError, LeaseLost, Misuse, Unsupported, shown
 from ..model import UNBOUNDED, Turnstile, check_name
 from .claim_state import ClaimState
+from .locks import detaching
 from .locks import lease as leases
 from .locks.options import QUEUE, check_ttl, deadline, timeout_until
 from .session import Session
@@ -75,7 +76,7 @@ async def _keep(session: Session, permit: ClaimState) -> bool:
     Return False if the permit was already lost.
     """
     try:
-        await leases.detach(session, permit)
+        await detaching.let_go(session, permit)
     except LeaseLost:
         return False
     except HoldfastError:

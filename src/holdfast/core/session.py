@@ -264,10 +264,11 @@ class Session(EngineClient):
         """Return whether a claim is still being renewed, and has not expired."""
         return claim_state.claim.id in self.claim_states and self.runtime.now() < claim_state.deadline
 
-    def mark_held(self, claim_state: ClaimState) -> None:
+    def mark_held(self, claim_state: ClaimState, hold_until: float = NEVER_S) -> None:
         """Record that this client now holds the lock that it requested with ``claim_state``.
 
-        This is called once the acquiring thread or task has learned that the lock was granted.
+        This is called once the acquiring thread or task has learned that the lock was granted. A lease with
+        ``max_hold_s`` ends at ``hold_until`` at the latest.
         """
         claim_state.admitted_at = self.runtime.now()
         claim_state.admitted = True
@@ -277,7 +278,7 @@ class Session(EngineClient):
         if not claim_state.renews:
             claim_state.due = NEVER_S
         if claim_state.max_hold_s is not None:
-            claim_state.hold_until = claim_state.admitted_at + claim_state.max_hold_s
+            claim_state.hold_until = min(hold_until, claim_state.admitted_at + claim_state.max_hold_s)
             self.renewer.reschedule(claim_state)
         if claim_state.life is not None:
             claim_state.report("held")

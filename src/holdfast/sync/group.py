@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Self
 
 from ..core.groups import group as groups
+from ..core.groups import rejoining
 from ..core.groups.failure_detector import THRESHOLD
 from ..core.groups.group import HealthBase
 from ..core.groups.rejoining import MembershipBase
@@ -39,7 +40,7 @@ class Group:
         """
         session = self._client.session
         membership = Membership(session, groups.new_member(session, self._turnstile, payload, ttl_s))
-        drive(membership._join())  # pyright: ignore[reportPrivateUsage]
+        drive(rejoining.join(membership))
         return membership
 
     def members(self, timeout_s: float | None = None) -> list[Member]:
@@ -108,7 +109,7 @@ class Membership(MembershipBase, Lease):
 
         Raises `LeaseLost` if the lease is lost at the moment. The process does not join again then, either.
         """
-        self._leave()
+        drive(rejoining.leave(self))
 
 
 class Health(HealthBase):

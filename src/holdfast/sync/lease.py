@@ -6,6 +6,7 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Self
 
+from ..core.locks import detaching
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
 from ..errors import LeaseLost
@@ -36,7 +37,7 @@ class Lease(LeaseBase):
         because the client keeps such a lease for reuse. Raises `Unsupported` if the engine ties leases to their
         client's connection or session.
         """
-        return drive(leases.detach(self._session, self._claim_state))
+        return drive(detaching.detach(self._session, self._claim_state))
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until the lease is lost, and return True.

@@ -1,5 +1,7 @@
 """Keeps a live process in its group: a membership whose lease is lost joins again, until it is released."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
 import contextlib
@@ -19,20 +21,23 @@ class MembershipBase(LeaseBase):
 
     __slots__ = ()
 
-    async def _join(self) -> None:
-        """Join the group, and stay in it from now on."""
-        await group.join(self._session, self._claim_state)
-        _Rejoiner(hand_out(self)).follow(self._claim_state)
-
-    async def _leave(self) -> None:
-        """Leave the group for good. Raises `LeaseLost` if the member is out of it at the moment."""
-        if isinstance(rejoiner := self._claim_state.observer, _Rejoiner):
-            with self._session.mutex:
-                rejoiner.has_left = True
-        await self._session.release(self._claim_state)
-
     def _rejoined(self, claim_state: ClaimState) -> None:
         self._claim_state = claim_state
+
+
+async def join(membership: MembershipBase) -> None:
+    """Join the group, and stay in it from now on."""
+    await group.join(membership._session, membership._claim_state)
+    _Rejoiner(hand_out(membership)).follow(membership._claim_state)
+
+
+async def leave(membership: MembershipBase) -> None:
+    """Leave the group for good. Raises `LeaseLost` if the member is out of it at the moment."""
+    session = membership._session
+    if isinstance(rejoiner := membership._claim_state.observer, _Rejoiner):
+        with session.mutex:
+            rejoiner.has_left = True
+    await session.release(membership._claim_state)
 
 
 class _Rejoiner:
@@ -41,7 +46,7 @@ class _Rejoiner:
     def __init__(self, membership: MembershipBase) -> None:
         self.has_left = False
         self._membership = membership
-        self._session = membership._session  # pyright: ignore[reportPrivateUsage]
+        self._session = membership._session
         self._followed: dict[ClaimState, bool] = {}
 
     def follow(self, claim_state: ClaimState) -> None:
@@ -81,7 +86,7 @@ class _Rejoiner:
             with session.mutex:
                 if not self.has_left:
                     self.follow(claim_state)
-                    self._membership._rejoined(claim_state)  # pyright: ignore[reportPrivateUsage]
+                    self._membership._rejoined(claim_state)
                     log.info("joined %s again (token %d)", address, claim_state.token)
                     return
             with contextlib.suppress(LeaseLost):

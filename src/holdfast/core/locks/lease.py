@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import base64
-import json
 from collections.abc import Callable
 from typing import Any, Literal, NoReturn, TypeVar
 
-from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported
-from ...model import NEVER_S, Claim, State, Turnstile
+from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
+from ...model import NEVER_S, State
 from ...pickling import OneInProcess
 from ..claim_state import ClaimState
 from ..session import Session, lost_message
@@ -278,82 +276,3 @@ async def wait_lost(session: Session, claim_state: ClaimState, timeout_s: float 
     finally:
         claim_state.end_mailboxes.remove(mailbox)
     return claim_state.ended == "lost"
-
-
-async def detach(session: Session, claim_state: ClaimState) -> str:
-    """Stop renewing a lease without releasing it. Return a string that another process can
-    use to take the lease over.
-    """
-    engine = session.engine.capabilities
-    if engine.ttl_s is not None or engine.tied:
-        raise Unsupported(
-            f"this lease cannot be handed to another process, because the {engine.engine} engine ties each "
-            "lease to its client's session"
-        )
-    if type(claim_state) is not ClaimState:
-        raise Misuse(
-            "the lease of a lock with sticky=True cannot be handed to another process; create the lock with "
-            "sticky=False to allow that"
-        )
-    if claim_state.ended or claim_state.is_over(session.runtime.now()):
-        raise LeaseLost(lost_message(claim_state))
-    if session.renewer.helper is not None:
-        session.renewer.helper.drop(claim_state)
-    inbox = claim_state.claim.inbox
-    claim_state.claim = claim_state.claim._replace(inbox="")
-    try:
-        status = await session.renew_one(claim_state)
-    except BaseException:
-        # We failed to transfer this lease to another process, so it stays ours. Subscribe to notifications about it
-        # again; that takes effect at the next renewal.
-        claim_state.claim = claim_state.claim._replace(inbox=inbox)
-        if session.renewer.helper is not None:
-            session.renewer.helper.add(claim_state)
-        raise
-    if status.state is State.GONE:
-        session.renewer.lose(claim_state, "the engine no longer knew it")
-        raise LeaseLost(lost_message(claim_state))
-    session.detach(claim_state)
-    claim, turnstile = claim_state.claim, claim_state.turnstile
-    fields = [session.engine.identity, turnstile.kind, turnstile.name, turnstile.capacity, claim.id, claim.weight,
-              claim.ttl_s, claim_state.token, claim_state.openings, claim_state.renews]  # fmt: skip
-    return "hf1." + base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()
-
-
-def parse_detached(session: Session, text: str) -> ClaimState:
-    """Parse ``text``, a lease that another process serialized with `Lease.detach`, and return the state for tracking
-    that lease in this process.
-
-    Raises `Misuse` if the text is malformed, or if the lease belongs to a different lock engine.
-    """
-    try:
-        if not text.startswith("hf1."):
-            raise ValueError(text)
-        identity, kind, name, capacity, claim_id, weight, ttl_s, token, openings, renews = json.loads(
-            base64.urlsafe_b64decode(text[4:])
-        )
-    except (ValueError, TypeError, AttributeError):
-        raise Misuse("attach() takes the text that Lease.detach() returned, unchanged") from None
-    if identity != session.engine.identity:
-        raise Misuse(
-            f"attach() cannot take over this lease: it belongs to another engine ({identity}), but this "
-            f"client is connected to {session.engine.identity}"
-        )
-    claim = Claim(claim_id, weight, ttl_s, session.runtime.inbox)
-    claim_state = ClaimState(
-        Turnstile(kind, name, capacity), claim, session.runtime.mailbox(), renews=renews, max_hold_s=None
-    )
-    claim_state.token, claim_state.openings, claim_state.life = token, openings, session.new_life()
-    return claim_state
-
-
-async def attach(session: Session, claim_state: ClaimState) -> None:
-    """Take over a lease from another process, and renew it from now on. Raises `LeaseLost` if
-    the lease has already ended.
-    """
-    claim_state.first_sent = session.runtime.now()
-    status = await session.renew_one(claim_state)
-    if status.state is not State.ADMITTED:
-        claim_state.ended, claim_state.why = "lost", "it ended before it was attached"
-        raise LeaseLost(lost_message(claim_state))
-    session.mark_held(claim_state)

@@ -164,7 +164,7 @@ class ClaimRegistry(ABC):
         )
 
     def mark_refuted(self, claim_state: ClaimState) -> None:
-        """End a lease whose claim the engine has, but not as its holder knows it, and take the claim out of the queue."""
+        """End a lease that the engine has contradicted, and take its claim out of the queue."""
         engine = self.engine.capabilities.engine
         self.lose(claim_state, f"{engine} did not confirm the lease: it was evicted, or forgotten in a failover")
         self.release_later(claim_state, self.runtime.now())
@@ -174,7 +174,9 @@ class ClaimRegistry(ABC):
     def remove(self, claim_state: ClaimState) -> bool:
         """Unregister a lease, so that it is no longer renewed. Return False if it was not registered any more."""
         # If several threads call this, only one of them gets True. That thread has to mark the lease as ended.
-        if self.claim_states.pop(claim_state.claim.id, None) is None:
+        # A client that attaches what it has detached has two states with one id. The old one must not remove the new.
+        id = claim_state.claim.id
+        if self.claim_states.get(id) is not claim_state or self.claim_states.pop(id, None) is None:
             return False
         self._changed.pop(claim_state, None)
         return True

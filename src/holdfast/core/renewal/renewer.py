@@ -343,7 +343,7 @@ class Renewer(ClaimRegistry):
         self.closing = True
         self._mailbox.post(Signal(model.NUDGE))
         self.enters.close()
-        claims = iter(list(self.claim_states.values()))
+        claims = reversed(list(self.claim_states.values()))  # an attached lease has to end before its ticket
         try:
             while self._end_some(claims):
                 await self.runtime.sleep(0.0)

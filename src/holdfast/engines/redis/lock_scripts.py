@@ -124,8 +124,8 @@ local function pass_on()
   call('HDEL', h, 'o', 'f', 'd', 'w', 'y', 'z', 'e')
 end
 
--- Remove the waiter with the id `one` from the doubly linked list of waiters. The waiter behind it is told to ask again,
--- since it now follows a claim that may expire sooner.
+-- Remove the waiter with the id `one` from the doubly linked list of waiters. The waiter behind it is told to ask
+-- again, since it now follows a claim that may expire sooner.
 local function remove(one)
   local before, behind = unpack(call('HMGET', h, 'p' .. one, 'n' .. one))
   call('HDEL', h, 'c' .. one, 'p' .. one, 'n' .. one)

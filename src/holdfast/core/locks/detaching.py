@@ -1,0 +1,187 @@
+"""Passing a lease to another process: `detach` turns it into a text, and `attach` takes it over.
+
+A message may be delivered twice, and an engine renews a claim for whoever names it. So a process that attaches also
+takes the lease's *ticket*, a lock that is named after the claim, and relies on the lease only while it has both.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from typing import Any, NamedTuple
+
+from ...errors import HoldfastError, LeaseLost, Misuse, Unsupported
+from ...model import NEVER_S, Claim, State, Turnstile
+from ..claim_state import ClaimState, confirms
+from ..eviction import remove_claim
+from ..session import CLEANUP_S, Session, lost_message
+
+PREFIX = "hf1."
+
+TICKET_TTLS = 2
+"""A ticket lasts this many TTLs of its lease, so that it is still there when a lease without renewals has expired."""
+
+
+class Detached(NamedTuple):
+    """A lease on its way to this process."""
+
+    claim_state: ClaimState
+    hold_s: float | None
+    """How much of ``max_hold_s`` was left when the lease was detached."""
+    last_ticket: str
+    """The id of the claim with which the sender had the ticket, if it had attached the lease itself."""
+
+
+async def let_go(session: Session, claim_state: ClaimState) -> None:
+    """Renew a lease for the last time, and leave it to expire. It then outlives this client."""
+    engine = session.engine.capabilities
+    if engine.ttl_s is not None or engine.tied:
+        raise Unsupported(
+            f"this lease cannot be handed to another process, because the {engine.engine} engine ties each "
+            "lease to its client's session"
+        )
+    if type(claim_state) is not ClaimState:
+        raise Misuse(
+            "the lease of a lock with sticky=True cannot be handed to another process; create the lock with "
+            "sticky=False to allow that"
+        )
+    if claim_state.ended or claim_state.is_over(session.runtime.now()):
+        raise LeaseLost(lost_message(claim_state))
+    helper = session.renewer.helper
+    if helper is not None:
+        helper.drop(claim_state)
+    inbox = claim_state.claim.inbox
+    claim_state.claim = claim_state.claim._replace(inbox="")
+    try:
+        status = await session.renew_one(claim_state)
+    except BaseException:
+        # The lease stays ours. Its next renewal tells the engine the inbox again.
+        claim_state.claim = claim_state.claim._replace(inbox=inbox)
+        if helper is not None:
+            helper.add(claim_state)
+        raise
+    if status.state is State.GONE:
+        session.renewer.lose(claim_state, "the engine no longer knew it")
+    if claim_state.ended:  # by this reply, or while it was awaited
+        raise LeaseLost(lost_message(claim_state))
+    session.detach(claim_state)
+
+
+async def detach(session: Session, claim_state: ClaimState) -> str:
+    """Stop renewing a lease without releasing it, and return the text with which another process can attach it."""
+    await let_go(session, claim_state)
+    terms: dict[str, Any] = {"ticket": claim_state.ticket.claim.id if claim_state.ticket else ""}
+    if claim_state.max_hold_s is not None:
+        terms |= {"max_hold_s": claim_state.max_hold_s, "hold_s": claim_state.hold_until - session.runtime.now()}
+    claim, turnstile = claim_state.claim, claim_state.turnstile
+    # Other releases take the last field for "renew the lease", and refuse a text that has more fields.
+    fields = [session.engine.identity, turnstile.kind, turnstile.name, turnstile.capacity, claim.id, claim.weight,
+              claim.ttl_s, claim_state.token, claim_state.openings, terms]  # fmt: skip
+    return PREFIX + base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()
+
+
+def parse(session: Session, text: str) -> Detached:
+    """Return the lease that `detach` made into ``text``. Raises `Misuse` for any other text, or another engine's."""
+    try:
+        if not text.startswith(PREFIX):
+            raise ValueError(text)
+        identity, kind, name, capacity, claim_id, weight, ttl_s, token, openings, last = json.loads(
+            base64.urlsafe_b64decode(text.removeprefix(PREFIX))
+        )
+        terms: dict[str, Any] = {} if isinstance(last, bool) else {**last}
+    except (ValueError, TypeError, AttributeError):
+        raise Misuse("attach() takes the text that Lease.detach() returned, unchanged") from None
+    if identity != session.engine.identity:
+        raise Misuse(
+            f"attach() cannot take over this lease: it belongs to another engine ({identity}), but this "
+            f"client is connected to {session.engine.identity}"
+        )
+    turnstile, claim = Turnstile(kind, name, capacity), Claim(claim_id, weight, ttl_s, session.runtime.inbox)
+    claim_state = ClaimState(
+        turnstile, claim, session.runtime.mailbox(), renews=True, max_hold_s=terms.get("max_hold_s")
+    )
+    claim_state.token, claim_state.openings, claim_state.life = token, openings, session.new_life()
+    return Detached(claim_state, terms.get("hold_s"), terms.get("ticket", ""))
+
+
+async def attach(session: Session, detached: Detached) -> None:
+    """Take over a lease, and renew it from now on.
+
+    Raises `LeaseLost` if it has ended, or has been attached before. After any other error, the call can be repeated.
+    """
+    claim_state = detached.claim_state
+    turnstile = Turnstile("lock", f"attached:{claim_state.claim.id}", 1)
+    ticket = session.new_claim_state(turnstile, 1, TICKET_TTLS * claim_state.claim.ttl_s)
+    ticket.life = None
+    try:
+        await _take_ticket(session, ticket, detached)
+        hold_until = await _hold_until(session, detached)
+        await _take_over(session, claim_state, ticket)
+    except BaseException as error:
+        session.renewer.remove(claim_state)
+        await session.undo(ticket, 0.0 if isinstance(error, HoldfastError) else CLEANUP_S)
+        raise
+    claim_state.ticket = ticket
+    claim_state.observer = ticket.observer = _Together(session, claim_state, ticket)
+    session.mark_held(ticket)
+    session.mark_held(claim_state, hold_until)
+
+
+async def _take_ticket(session: Session, ticket: ClaimState, detached: Detached) -> None:
+    # Queue behind the sender's ticket before removing it, so that the lock is never free for a copy of an older text.
+    status = await session.enter(ticket, nowait=not detached.last_ticket)
+    if status.state is State.WAITING:
+        await remove_claim(session, ticket.turnstile, detached.last_ticket)
+        status = await session.renew_one(ticket)
+    if status.state is not State.ADMITTED:
+        raise _refused(detached.claim_state, "it has been attached before, and a lease has only one holder")
+
+
+async def _hold_until(session: Session, detached: Detached) -> float:
+    """Return when the lease's ``max_hold_s`` is over. The time since it was detached counts, by the engine's clock."""
+    if detached.hold_s is None:
+        return NEVER_S
+    claim_state, asked_at = detached.claim_state, session.runtime.now()
+    snapshot = await session.call(session.engine.look(claim_state.turnstile))
+    left_s = next((view.remaining_s for view in snapshot.claims if view.id == claim_state.claim.id), NEVER_S)
+    hold_until = asked_at + detached.hold_s - max(0.0, claim_state.claim.ttl_s - left_s)
+    if hold_until <= session.runtime.now():
+        raise _refused(claim_state, f"its max_hold_s={claim_state.max_hold_s} was over before it was attached")
+    return hold_until
+
+
+async def _take_over(session: Session, claim_state: ClaimState, ticket: ClaimState) -> None:
+    token, claim_state.first_sent = claim_state.token, session.runtime.now()
+    status = await session.renew_one(claim_state)
+    claim_state.token = token
+    if not confirms(status, token) or not session.stands(ticket):
+        raise _refused(claim_state, "it ended before it was attached")
+
+
+def _refused(claim_state: ClaimState, why: str) -> LeaseLost:
+    claim_state.ended, claim_state.why = "lost", why
+    return LeaseLost(lost_message(claim_state))
+
+
+class _Together(NamedTuple):
+    """Ends an attached lease and its ticket together."""
+
+    session: Session
+    lease: ClaimState
+    ticket: ClaimState
+
+    def on_wanted(self, claim_state: ClaimState) -> None:
+        """Do nothing: the holder of the lease decides when to release it."""
+
+    def may_release(self, claim_state: ClaimState) -> bool:
+        return False
+
+    def on_ended(self, claim_state: ClaimState) -> None:
+        renewer = self.session.renewer
+        if claim_state is self.ticket:
+            renewer.lose(self.lease, f"its ticket {self.ticket.turnstile.address} has ended: {self.ticket.why}")
+        elif claim_state.ended == "released" and claim_state.first_sent is None:
+            renewer.release_unused(self.ticket)
+        elif not self.ticket.ended:
+            # The engine may still have the lease, so the ticket has to go on refusing copies of the text.
+            self.session.detach(self.ticket)
