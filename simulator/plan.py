@@ -136,6 +136,10 @@ class Ranges(NamedTuple):
     nodes: Sequence[int]
     ttls_s: Sequence[float]
     tasks: Sequence[int]
+    work_shares: Sequence[float]
+    """How long a holder works on average, in TTLs."""
+    favoured: Sequence[str]
+    """The kinds of fault that a run has more often, if it can have them at all."""
     round_s: float
     """How long a round takes besides its work and its waiting."""
     idles: bool
@@ -153,7 +157,7 @@ def make(protocol: str, seed: int, ranges: Ranges) -> Plan:
     rounds = min(ranges.most_rounds, random.choice((1, 1, 1, 2, 2, 3)))
     ttl_s = random.choice(ranges.ttls_s)
     least_ttl_s = max(min(ttl_s, LEAST_TTL_S), ttl_s * random.choice((1.0, 1.0, 0.5, 0.2)))
-    work_s = ttl_s * random.choice((0.01, 0.1, 0.1, 0.4, 1.0, 2.0))
+    work_s = ttl_s * random.choice(ranges.work_shares)
     base_s = min(least_ttl_s / 100, random.choice((0.0002, 0.001, 0.005, 0.02)))
     tame = random.random() < 0.75
     rates = tuple(_rate(random) for _ in range(hosts + servers))
@@ -191,7 +195,8 @@ def _kinds(random: Random, ranges: Ranges, *, tame: bool) -> list[tuple[str, int
         kinds += [(kind, SERVER) for kind in ranges.wild_server_faults] * 3
     share = random.choice((0.2, 0.5, 1.0))
     chosen = {kind for kind in dict.fromkeys(kinds) if random.random() < share}
-    return [kind for kind in kinds if kind in chosen] or kinds
+    favoured = [kind for kind in kinds if kind[0] in ranges.favoured]
+    return ([kind for kind in kinds if kind in chosen] or kinds) + 3 * favoured
 
 
 def _rate(random: Random) -> float:

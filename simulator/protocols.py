@@ -22,7 +22,7 @@ from .workloads.cells import Cells
 from .workloads.detaching import Detaching
 from .workloads.elections import Election
 from .workloads.groups import Group
-from .workloads.locks import Crowd, Lock, ReadWrite, Semaphore
+from .workloads.locks import Crowd, Lock, LongHolds, ReadWrite, Semaphore
 from .workloads.partitions import Partitions
 from .workloads.rate_limits import RateLimit
 from .workloads.sticky_locks import Sticky
@@ -42,6 +42,7 @@ RECIPES: tuple[type[Workload], ...] = (
     Lock,
     Semaphore,
     ReadWrite,
+    LongHolds,
     Crowd,
     RateLimit,
     Detaching,
@@ -96,6 +97,8 @@ def plan_of(protocol: str, seed: int) -> Plan:
         nodes=backend.nodes,
         ttls_s=workload.ttls_s or backend.ttls_s,
         tasks=workload.tasks,
+        work_shares=workload.work_shares,
+        favoured=workload.favoured,
         round_s=workload.round_s,
         idles=workload.idles and backend.leases,
         server_faults=backend.faults,

@@ -32,7 +32,7 @@ class Memory(SingleServer):
 
     def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
-        self._engine = engine = self.Engine(self.clock.now, lambda: self.clock.wall() * 1e6)
+        self._engine = engine = self.Engine(self.clock.now, lambda: self.wall() * 1e6)
         engine.inboxes, engine.watchers = self.inboxes, self.watchers
         self._copies = {0: (engine.queues, engine.tombstones, engine.last_token)}
 

@@ -46,7 +46,7 @@ class Redis(SingleServer):
 
     def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
-        self._database = partial(Database, wall=self.clock.wall, constants=of_scripts(environment.plan.constants))
+        self._database = partial(Database, wall=self.wall, constants=of_scripts(environment.plan.constants))
         self._cells, self._scratch = self._database(_CELLS), self._database(_SCRATCH)
         self._copies = [self._database(_COPIES)]
         self._reader = RedisEngine(URL, now=self.clock.now, expects_older=self.expects_older)

@@ -80,6 +80,10 @@ class SingleServer(Backend):
         """Create the copy ``target`` from the copy ``source``."""
         raise NotImplementedError
 
+    def wall(self) -> float:
+        """Return the time of the machine that serves the present request. No two show the same microsecond."""
+        return self.clock.wall() + self.serving * 1e-4
+
     def copy_of(self, host: int) -> int:
         """Return the copy that a host reaches now."""
         return self._strayed.get(host, self.primary) if self._strayed else self.primary

@@ -52,6 +52,10 @@ class Workload:
 
     The estimate already includes the usual time for holding a lock and waiting for it.
     """
+    work_shares: ClassVar[tuple[float, ...]] = (0.01, 0.1, 0.1, 0.4, 1.0, 2.0)
+    """How long a holder works on average, in TTLs. Each run draws one."""
+    favoured: ClassVar[tuple[str, ...]] = ()
+    """The kinds of fault that this workload has more often than the others."""
     idles: ClassVar[bool] = True
     """Whether a run may have idle hours between its rounds."""
     closes: ClassVar[float] = 0.3

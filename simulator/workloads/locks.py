@@ -43,6 +43,16 @@ class Lock(Workload):
         return await release_lease(host, held)
 
 
+class LongHolds(Lock):
+    """Holders stay for many TTLs, so that a wrong belief which a failover leaves behind has time to show."""
+
+    protocol = "long-holds"
+    most_rounds = 1
+    work_shares = (2.0, 4.0)
+    favoured = ("failover",)
+    idles = False
+
+
 class Semaphore(Workload):
     """A simulated workload in which clients take different numbers of permits from a semaphore.
 
