@@ -9,7 +9,9 @@ from typing import Any
 from ...clock import now
 from ...contract import Engine, Request
 from ...engines.common.queue_change import QueueChange
+from ...engines.document.client import DocumentClient
 from ...engines.document.engine import DocumentEngine
+from ...engines.document.steps import Steps
 from ...errors import HoldfastError
 from ...model import Snapshot, Turnstile
 from ...runtimes.threads import drive
@@ -93,4 +95,7 @@ def peek(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
         change.changed = False
         return change.look()
 
-    return Request("look", lambda client, until: client.change_queue(turnstile, look, until), lambda found: found)
+    def body(client: DocumentClient, until: float) -> Steps[Snapshot]:
+        return client.change_queue(turnstile, look, until)
+
+    return Request("look", body, lambda found: found)
