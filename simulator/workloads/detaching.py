@@ -46,6 +46,7 @@ class Detaching(Workload):
         )
         if (held := await acquire_lock(host, spec)) is None:
             return False
+        await host.runtime.sleep(spec.ttl_s / 4 * random())
         await self._pass_on(host, held, max_hold_s)
         return True
 

@@ -113,7 +113,7 @@ def never_looks_again(patch: pytest.MonkeyPatch) -> None:
 
 
 def any_signal_admits(patch: pytest.MonkeyPatch) -> None:
-    """As it was until 8893b5a: a signal to the place of a try whose answer was lost admits to the place of the next."""
+    """A signal to the place of a try whose answer was lost admits to the place of the next."""
     source = textwrap.dedent(inspect.getsource(waiting.Queue.take))
     assert source.count("trusts = not claim_state.unknown") == 1
     names = dict(vars(waiting))

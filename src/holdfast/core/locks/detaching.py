@@ -70,7 +70,10 @@ async def let_go(session: Session, claim_state: ClaimState) -> None:
 async def detach(session: Session, claim_state: ClaimState) -> str:
     """Stop renewing a lease without releasing it, and return the text with which another process can attach it."""
     await let_go(session, claim_state)
-    terms: dict[str, Any] = {"ticket": claim_state.ticket.claim.id if claim_state.ticket else ""}
+    # Whoever releases the lease has to know whether a delayed request of this client could bring the claim back.
+    terms: dict[str, Any] = {"unknown": claim_state.needs_tombstone}
+    if claim_state.ticket is not None:
+        terms["ticket"] = claim_state.ticket.claim.id
     if claim_state.max_hold_s is not None:
         terms |= {"max_hold_s": claim_state.max_hold_s, "hold_s": claim_state.hold_until - session.runtime.now()}
     claim, turnstile = claim_state.claim, claim_state.turnstile
@@ -101,6 +104,7 @@ def parse(session: Session, text: str) -> Detached:
         turnstile, claim, session.runtime.mailbox(), renews=True, max_hold_s=terms.get("max_hold_s")
     )
     claim_state.token, claim_state.openings, claim_state.life = token, openings, session.new_life()
+    claim_state.unknown = terms.get("unknown", True)
     return Detached(claim_state, terms.get("hold_s"), terms.get("ticket", ""))
 
 
