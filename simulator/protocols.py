@@ -10,6 +10,7 @@ from typing import NamedTuple
 from .backends.base import Backend
 from .backends.documents import Documents
 from .backends.memory import Memory
+from .backends.postgres import Postgres
 from .backends.quorum_nodes import Quorum
 from .backends.redis import Redis, RedisLayout1
 from .backends.sqlite import Sqlite
@@ -57,6 +58,7 @@ BACKENDS: tuple[type[Backend], ...] = (
     Memory,
     Redis,
     RedisLayout1,
+    Postgres,
     Quorum,
     Documents,
     Sqlite,

@@ -50,8 +50,9 @@ class Meter(Protocol):
 def meters() -> list[Meter]:
     """Return a meter for each language. They are imported here, since only they need the libraries that measure."""
     from .reach_python import PythonMeter
+    from .reach_sql import METER
 
-    return [PythonMeter()]
+    return [PythonMeter(), METER]
 
 
 @contextlib.contextmanager

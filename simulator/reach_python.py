@@ -20,10 +20,7 @@ PARTS: dict[str, tuple[str, ...]] = {
         "one_endpoint", "sentinel", "signals", "slots", "target",
     ),
     "engines/quorum": ("async_links", "health", "links", "signals"),
-    "engines/postgres": (
-        "async_links", "connecting", "connection", "health", "links", "listener", "shared_connection", "signals",
-        "target",
-    ),
+    "engines/postgres": ("connecting", "health", "system", "target"),
     "engines/sqlite": ("clock", "file", "health", "key_values", "links", "listener", "liveness", "signals", "watcher"),
     "engines/document": ("health", "links"),
 }  # fmt: skip
@@ -43,6 +40,7 @@ class PythonMeter:
 
     def __init__(self) -> None:
         self._coverage = Coverage(data_file=None, config_file=False, include=[str(path) for _, path in _sources()])
+        self._coverage.set_option("run:concurrency", ["greenlet", "thread"])  # links that block run in greenlets
         self._coverage.set_option("report:exclude_lines", [])
         self._coverage.set_option("run:disable_warnings", ["no-data-collected"])  # the store's seeds run none of it
 

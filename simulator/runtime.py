@@ -55,6 +55,9 @@ class Mailbox:
             self._scheduler.at(self._scheduler.now, self._process, wake, None)
 
 
+_BACKGROUND = object()
+"""A key in the local values of the tasks that holdfast itself has started."""
+
 _UNSHARED = contextlib.nullcontext()
 """A mutex that does nothing: simulated tasks switch only while they wait."""
 
@@ -79,6 +82,8 @@ class SimulatedRuntime:
         self._scheduler = scheduler
         self._process = process
         self._clock = clock
+        # A thread of the application may read its signals from the link itself, as in `ThreadRuntime.wait_signal`.
+        self._read_signals = getattr(link, "read_signals", None)
 
     def mutex(self) -> AbstractContextManager[object]:
         return _UNSHARED
@@ -95,6 +100,8 @@ class SimulatedRuntime:
         await suspended()
 
     async def wait_signal(self, mailbox: Mailbox, deadline: float) -> Signal | None:
+        if self._read_signals is not None and _BACKGROUND not in self.local_values():
+            await self._read_signals(mailbox, deadline)
         while not mailbox.signals:
             mailbox.wake = wake = Wake(self._scheduler.task)
             if deadline < NEVER_S:
@@ -126,7 +133,10 @@ class SimulatedRuntime:
             raise interrupt
 
     def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> Task:
-        return Task(self._scheduler, self._process, protocol)
+        task = Task(self._scheduler, self._process, protocol)
+        if name.startswith("holdfast"):
+            task.local_values[_BACKGROUND] = True
+        return task
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         self._scheduler.at(self._scheduler.now, self._process, self._notify, (callback, args))

@@ -100,6 +100,7 @@ class Unprivileged(ServerProcess):
             self.process = subprocess.Popen(
                 self.argv(), cwd=self.home, stdout=log, stderr=log, user=who.get("user"), group=who.get("group"),
                 extra_groups=who.get("extra_groups"), process_group=0 if self.apart else None,
+                env={**os.environ, **self.environment()},
             )  # fmt: skip
 
     def __exit__(

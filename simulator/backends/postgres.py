@@ -1,0 +1,235 @@
+"""The PostgreSQL engine as it ships: both its links, and its functions on a real server in virtual time."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Any, ClassVar, TypeVar
+
+from holdfast.contract import Request
+from holdfast.engines.postgres import signals
+from holdfast.engines.postgres.connection import ERROR
+from holdfast.engines.postgres.engine import CAPABILITIES, PostgresEngine
+from holdfast.engines.postgres.schema import rows_of
+from holdfast.engines.postgres.target import SCHEMA
+from holdfast.model import Snapshot
+
+from ..checks.peace import ORDERED_TRIPS, TRIPS
+from ..clocks import Clock
+from ..environment import Environment
+from ..plan import Fault
+from ..scheduler import Process
+from . import real_postgres
+from .base import Heal, nothing
+from .green_threads import Threads
+from .postgres_client import SimulatedSystem
+from .postgres_links import AsyncioClient, ThreadedClient
+from .postgres_sessions import Session
+from .real_postgres import Command, Executed
+from .single_server import SingleServer
+
+T = TypeVar("T")
+
+DIRECT = "postgresql://server/postgres"
+POOLED = "postgresql://pooler/postgres?listen_url=postgresql%3A%2F%2Fserver%2Fpostgres"
+POLLING = "postgresql://pooler/postgres"
+"""The ways to connect. Only `SimulatedSystem` sees these hosts, and no name is looked up."""
+
+NETWORK = TRIPS / ORDERED_TRIPS
+"""How much shorter the network's delays are than the plan's. The checks allow for a few slow messages in a row, but
+here each holds up its whole connection, and opening another takes four round trips.
+"""
+
+FLUSH_S = 0.6
+"""How long an asynchronous commit may stay in memory: three times the default of wal_writer_delay."""
+
+DEADLOCKS = 0.3
+"""The share of transactions that the fault ``deadlocks`` rolls back."""
+
+_BECOME = b"""SELECT set_config('sim.pid', $1, true), set_config('holdfast.turn', $2, false),
+  set_config('sim.locked', $3, true), set_config('sim.timed_out', $4, true), set_config('sim.pids', $5, true),
+  setseed($6)"""
+
+
+class Postgres(SingleServer):
+    """A PostgreSQL server. It has only the wall clock, so a step forward ends leases early and is a wild fault.
+
+    A ``bounce`` is an orderly restart. A ``crash`` also undoes the asynchronous commits that are not on disk yet.
+    """
+
+    name = "postgres"
+    capabilities = CAPABILITIES
+    faults = ("halt", "bounce", "crash", "step back", "hang up", "deadlocks")
+    wild_faults = ("forget", "failover", "failover", "server drift", "server leap")
+    constants: ClassVar = {
+        "engines.common.connection_pool.IDLE_S": (0.0, 0.1),
+        "engines.postgres.cleanup.AGAIN_S": (0.01,),
+        "engines.postgres.cleanup.BATCH": (1, 2),
+        "engines.postgres.cleanup.EVERY_S": (0.05, 1.0),
+        "engines.postgres.engine.PAGE": (1, 2),
+        "engines.postgres.engine.RENEW_BATCH": (1, 2),
+        "engines.postgres.links.MAX_CONNECTIONS": (2, 3),
+        "engines.postgres.listener.CONNECT_S": (1.0,),
+        "engines.postgres.listener.PING_S": (1.0, 2.0),
+        "engines.postgres.replies.ATTEMPTS": (1, 2),
+        "engines.postgres.signals.POLL_S": (0.1,),
+        "engines.postgres.turns.UNLOCK_S": (0.1,),
+        "engines.postgres.turns.WAIT_S": (0.05, 0.3),
+    }
+
+    @classmethod
+    def require(cls) -> None:
+        real_postgres.require()
+
+    def __init__(self, environment: Environment) -> None:
+        super().__init__(environment)
+        self.real = real_postgres.real_postgres()
+        self.real.begin_run(real_postgres.script())
+        self.random = Random(f"{environment.plan.seed}:postgres")
+        self.pids = itertools.count(1)
+        self.sessions: dict[Session, None] = {}
+        self.deadlocks = 0.0
+        for (route,) in (*environment.request_routes, *environment.reply_routes):
+            route.base_s *= NETWORK
+        self._url = self.random.choice((*[DIRECT] * 8, POOLED, POLLING))
+        self.notice_s = signals.POLL_S if self._url == POLLING else 0.0  # type: ignore[misc]
+        self._asyncio_share = self.random.choice((0.0, 0.0, 0.3, 1.0))
+        self._reader = PostgresEngine(DIRECT)
+        self._loaded = self.primary  # the copy that is in the real tables
+        self._dumps: dict[int, bytes] = {}
+        self._may_crash = environment.plan.has("crash")
+        self._on_disk = b""
+        self._unflushed_until = 0.0
+        self._revived: set[str] = set()
+        plan = environment.plan
+        self._busy_until = max((fault.until for fault in plan.faults if fault.at < plan.idle_until), default=0.0)
+
+    def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
+        engine = PostgresEngine(self._url)
+        threads = Threads(self.environment.scheduler, process, clock, self._quiet_s)
+        system = SimulatedSystem(self, host, threads, random, inbox)
+        if self.random.random() < self._asyncio_share:
+            return engine, AsyncioClient(engine, system)
+        return engine, ThreadedClient(engine, system, has_waited=self.random.random() < 0.8)
+
+    def _quiet_s(self) -> float:
+        """Return what is left of the idle hours, once the calls and the faults before them are over. Otherwise 0."""
+        plan, now = self.environment.plan, self.environment.scheduler.now
+        return plan.idle_until - now if self._busy_until + 10 + 2 * plan.ttl_s < now < plan.idle_until else 0.0
+
+    # -- for the sessions
+
+    def execute_in(
+        self, copy: int, commands: Sequence[Command], pid: int, turn: bytes, locked: list[int], timed_out: bool
+    ) -> Executed:
+        """Execute commands as the session ``pid``. Other sessions hold the advisory locks ``locked``."""
+        self._load(copy)
+        self._busy_until = max(self._busy_until, self.environment.scheduler.now)
+        if self._may_crash and copy == self.primary and not self._has_unflushed():
+            self._on_disk = self._dump()
+        become = self._become(pid, turn, locked, timed_out, self.random.random())
+        executed = self.real.execute(self.wall(), [become, *commands])
+        return executed._replace(results=executed.results[1:])
+
+    def committed(self, copy: int, is_asynchronous: bool) -> None:
+        """Note that a transaction wrote. Unless its commit is asynchronous, all earlier ones are now on disk too."""
+        if copy == self.primary and not (is_asynchronous and self._has_unflushed()):
+            self._unflushed_until = self.environment.scheduler.now + FLUSH_S * is_asynchronous
+
+    def _has_unflushed(self) -> bool:
+        return self.environment.scheduler.now < self._unflushed_until
+
+    def _become(self, pid: int, turn: bytes, locked: list[int], timed_out: bool, seed: float) -> Command:
+        pids = _array([session.pid for session in self.sessions])
+        return Command(_BECOME, [b"%d" % pid, turn, _array(locked), b"%d" % timed_out, pids, b"%f" % seed])
+
+    # -- copies of the turnstiles
+
+    def _dump(self) -> bytes:
+        return self.real.command(b"SELECT sim.dump()").get_value(0, 0)
+
+    def _restore(self, dump: bytes) -> None:
+        self.real.command(b"SELECT sim.restore($1)", dump)
+
+    def _load(self, copy: int) -> None:
+        self.serving = copy
+        if copy != self._loaded:
+            self._dumps[self._loaded] = self._dump()
+            self._restore(self._dumps[copy])
+            self._loaded = copy
+
+    def replicate(self, source: int, target: int) -> None:
+        self._load(source)
+        self._dumps[target] = self._dump()
+        self._unflushed_until = 0.0
+
+    def forget(self) -> None:
+        self._load(self.primary)
+        self._restore(b"{}")
+
+    # -- faults
+
+    def broken(self, number: int, fault: Fault) -> Heal | None:
+        match fault.kind:
+            case "crash":
+                if self._has_unflushed():
+                    self._undo_unflushed()
+                return super().broken(number, fault._replace(kind="bounce"))
+            case "hang up":  # of all connections that listen, and of some others
+                for session in list(self.sessions):
+                    if session.channels or self.random.random() < 0.3:
+                        session.end()
+                return nothing
+            case "deadlocks":
+                self.deadlocks = DEADLOCKS
+                return self._end_deadlocks
+            case _:
+                return super().broken(number, fault)
+
+    def _end_deadlocks(self) -> None:
+        self.deadlocks = 0.0
+
+    def _undo_unflushed(self) -> None:
+        self._load(self.primary)
+        before = {id for _, id, _ in self.status()}
+        self._restore(self._on_disk)
+        self._revived |= {id for _, id, _ in self.status()} - before
+
+    def restart(self) -> None:
+        self._unflushed_until = 0.0
+
+    def cut_signals(self) -> None:
+        """End all sessions, as a restart or a failover does."""
+        for session in list(self.sessions):
+            session.end()
+
+    # -- for the checks
+
+    def queues(self) -> Iterator[Snapshot]:
+        return iter(self._ask([self._reader.look(one) for one in self.environment.turnstiles.values()]))
+
+    def cell(self, name: str) -> bytes | None:
+        return self._ask([self._reader.read(name, ())])[0].value
+
+    def status(self) -> Iterator[tuple[str, str, int]]:
+        """Leave out the claims whose release a crash has undone. The engine lets them stay until they expire."""
+        return (claim for claim in super().status() if claim[1] not in self._revived)
+
+    def _ask(self, requests: Sequence[Request[T]]) -> list[T]:
+        """Execute requests outside the simulated network, in a transaction that is rolled back."""
+        self._load(self.primary)
+        commands = [
+            Command(statement.text(SCHEMA), list(values), statement.types, statement.formats, statement.result_format)
+            for statement, values in (request.body for request in requests)
+        ]
+        commands = [Command(b"BEGIN"), self._become(0, b"", [], False, 0.0), *commands, Command(b"ROLLBACK")]
+        results = self.real.execute(self.wall(), commands).results
+        for result in results:
+            if result.status == ERROR:
+                raise RuntimeError(result.error_message.decode())
+        return [request.parse(rows_of(result)) for request, result in zip(requests, results[2:-1], strict=True)]
+
+
+def _array(numbers: list[int]) -> bytes:
+    return b"{%b}" % b",".join(b"%d" % number for number in numbers)

@@ -1,0 +1,161 @@
+"""The sessions of a simulated PostgreSQL server: what each has received, listens to, has locked, and waits for."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from holdfast.engines.postgres.connection import ERROR, SQLSTATE, SYNC
+
+from ..reach_sql import METER
+from .real_postgres import Command, Executed, message_of
+
+if TYPE_CHECKING:
+    from .postgres import Postgres
+
+Request = bytes | Sequence[Command] | None
+"""What a client sends: a simple query, the commands of a pipeline up to its sync, or None as it closes."""
+
+WAKE_S = 0.0002
+"""The longest time that a session needs to wake when the lock that it waits for is released."""
+
+_BLOCKS = b"SIM01"
+_DEADLOCK = Command(b"SELECT sim.deadlock()")
+_SETTINGS = Command(
+    b"SELECT current_setting('holdfast.turn'), current_setting('synchronous_commit'), txid_current_if_assigned()"
+)
+
+
+class Reply(NamedTuple):
+    """The results of a request, in the order in which libpq returns them."""
+
+    results: list[Any]
+
+
+class _Synced:
+    status = SYNC
+
+
+class Session:
+    """The server's end of one connection. ``send`` takes a `Reply` or a notification, and ``reset`` breaks it."""
+
+    def __init__(self, server: Postgres, host: int, send: Callable[[Any], None], reset: Callable[[], None]) -> None:
+        self.pid = next(server.pids)
+        self.copy = server.copy_of(host)
+        self.channels: set[bytes] = set()
+        self.locks: list[int] = []
+        self.send = send
+        self._server = server
+        self._reset = reset
+        self._requests: deque[Request] = deque()
+        self._turn = b""
+        self._blocked_by: int | None = None
+        self._waits = 0
+        server.sessions[self] = None
+
+    def receive(self, request: Request) -> None:
+        process, scheduler = self._server.process, self._server.environment.scheduler
+        if self not in self._server.sessions:
+            self._reset()
+            return
+        self._requests.append(request)
+        scheduler.at(scheduler.now, process, self._work, False)
+
+    def end(self) -> None:
+        """End the session, which releases its locks."""
+        del self._server.sessions[self]
+        self._requests.clear()
+        self._reset()
+        for key in list(self.locks):
+            self._unlock(key)
+
+    def _work(self, timed_out: bool) -> None:
+        # Like a real session, a blocked one does not notice that its client has gone.
+        while self._requests and self._blocked_by is None:
+            request = self._requests[0]
+            if request is None:
+                self.end()
+                return
+            results = self._query(request) if isinstance(request, bytes) else self._transaction(request, timed_out)
+            if results is not None:
+                self._requests.popleft()
+                self.send(Reply(results))
+            timed_out = False
+
+    def _query(self, text: bytes) -> list[Any]:
+        """Execute a simple query. Clients use those to set up a connection, and to listen."""
+        real = self._server.real
+        results: list[Any] = []
+        for statement in text.split(b"; "):
+            verb, _, rest = statement.partition(b" ")
+            if verb == b"UNLISTEN":
+                self.channels.discard(rest.strip(b'"'))
+            elif b".tie(" in rest:
+                results += self._execute([Command(statement)]).results
+            elif verb not in (b"SET", b"BEGIN", b"ROLLBACK"):  # the real session keeps its own settings
+                results.append(real.once(statement))
+                if verb == b"LISTEN":
+                    self.channels.add(rest.strip(b'"'))
+        return [*results, None]
+
+    def _transaction(self, commands: Sequence[Command], timed_out: bool) -> list[Any] | None:
+        """Execute the commands of a pipeline. Return None if they have to wait for a lock."""
+        server = self._server
+        deadlocks = server.deadlocks and len(commands) == 1 and server.random.random() < server.deadlocks
+        *results, last = self._execute([*commands, _DEADLOCK if deadlocks else _SETTINGS], timed_out).results
+        for result in results:
+            if result.status == ERROR:
+                if result.error_field(SQLSTATE) != _BLOCKS:
+                    raise RuntimeError(f"a function of the engine failed: {result.error_message.decode()}")
+                self._block(*map(int, message_of(result).split()))
+                return None
+        if deadlocks:
+            results = [last]
+        else:
+            self._turn = last.get_value(0, 0)
+            if last.get_value(0, 2) or len(commands) > 1:  # after a COMMIT, nothing shows what the transaction did
+                server.committed(self.copy, is_asynchronous=last.get_value(0, 1) == b"off")
+        return [*(one for result in results for one in (result, None)), _Synced]
+
+    def _execute(self, commands: Sequence[Command], timed_out: bool = False) -> Executed:
+        server = self._server
+        others = [other for other in server.sessions if other.copy == self.copy and other is not self]
+        locked = [key for other in others for key in other.locks]
+        executed = server.execute_in(self.copy, commands, self.pid, self._turn, locked, timed_out)
+        for notice in executed.notices:
+            verb, what = notice.split()
+            if verb == b"lock":
+                self.locks.append(int(what))
+            elif verb == b"unlock" and int(what) in self.locks:
+                self._unlock(int(what))
+            elif verb == b"ran" and METER.ran is not None:
+                METER.ran.add(what)
+        # The order in which one statement notifies several claims depends on its plan.
+        for one in sorted(executed.notifications, key=lambda one: (one.relname, one.extra[1:])):
+            for session in (*others, self):
+                if one.relname in session.channels:
+                    session.send(one)
+        return executed
+
+    def _block(self, key: int, timeout_ms: int) -> None:
+        self._blocked_by = key
+        self._waits += 1
+        if timeout_ms:
+            clock, process = self._server.clock, self._server.process
+            assert process is not None
+            clock.at(clock.now() + timeout_ms / 1000, process, self._wake, (self._waits, True))
+
+    def _unlock(self, key: int) -> None:
+        self.locks.remove(key)
+        server, scheduler = self._server, self._server.environment.scheduler
+        for other in server.sessions:
+            if other._blocked_by == key:
+                when = scheduler.now + WAKE_S * server.random.random()
+                scheduler.at(when, server.process, other._wake, (other._waits, False))
+
+    def _wake(self, why: tuple[int, bool]) -> None:
+        wait, timed_out = why
+        if wait == self._waits and self._blocked_by is not None:
+            self._blocked_by = None
+            self._work(timed_out)
