@@ -17,6 +17,7 @@ import trio
 import holdfast
 from holdfast import Misuse, Unavailable, aio
 from holdfast.contract import Request
+from holdfast.core import engine_client
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.renewal import pacer, queue
 from holdfast.core.renewal.due import DueRenewals
@@ -156,6 +157,24 @@ def test_a_crowd_on_sqlite_leaves_room_for_other_tasks_although_its_calls_never_
             assert max(after - before for before, after in itertools.pairwise(done)) <= 2 * pacer.AT_ONCE
 
     asyncio.run(main())
+
+
+def test_only_a_few_of_a_crowd_ask_for_signals_and_the_others_follow_when_one_has_them() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        session, asked = client.session, []
+        listen = session.runtime.link.listen
+
+        async def slow_listen(*args: Any) -> bool:
+            asked.append(args)
+            await asyncio.sleep(0.1)
+            return await listen(*args)
+
+        session.runtime.link.listen = slow_listen
+        assert sum(await asyncio.gather(*(session.listen() for _ in range(CROWD)))) == 1
+        assert len(asked) == engine_client.LISTENS_AT_ONCE
+        assert asyncio.get_running_loop().time() == pytest.approx(0.1, abs=1e-4), "within 100 iterations of the loop"
+
+    run(scenario)
 
 
 def test_a_crowd_waits_past_its_patience_while_the_engine_answers() -> None:

@@ -12,6 +12,7 @@ from ..contract import Engine, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
 from ..runtime import Mailbox, Runtime
+from .renewal.pacer import Pacer
 from .renewal.renewer import Renewer
 
 T = TypeVar("T")
@@ -21,6 +22,9 @@ LEAST_TRY_S = 0.25
 
 REQUESTS_AT_ONCE = 512
 """The most requests that `EngineClient.call_many` sends in one batch."""
+
+LISTENS_AT_ONCE = 8
+"""How many callers of a crowd ask the link for signals. The others sleep until one of them has succeeded."""
 
 
 class OutcomeTracker(Protocol):
@@ -48,6 +52,7 @@ class EngineClient:
         # notifications. Hold ``mutex`` to modify it.
         self.watchers: dict[str, dict[int, Mailbox]] = {}
         self.listening = False  # whether this client has subscribed to the server's notifications about its locks
+        self._first_listens = Pacer(runtime, patience_s, LISTENS_AT_ONCE)
         # In a forked child, this says why the parent's leases cannot be used. In any other process it is empty.
         self.abandoned = ""
 
@@ -169,10 +174,20 @@ class EngineClient:
 
         Raises `Unavailable` if the server cannot be reached.
         """
-        runtime = self.runtime
-        new = await self.retry("signals", partial(runtime.listen, self.deliver, self.resync), give_up_at)
+        if self.listening:
+            return await self._listen(give_up_at)
+        return await self._first_listens.run(object(), give_up_at, self._listen_first)
+
+    async def _listen_first(self, give_up_at: float) -> bool:
+        if self.listening:
+            return False
+        new = await self._listen(give_up_at)
         self.listening = True
+        self._first_listens.close()
         return new
+
+    def _listen(self, give_up_at: float) -> Coroutine[Any, Any, bool]:
+        return self.retry("signals", partial(self.runtime.listen, self.deliver, self.resync), give_up_at)
 
     async def watch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
         """Start posting a notification to ``mailbox`` whenever a client joins or leaves the queue of a lock.

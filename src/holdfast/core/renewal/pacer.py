@@ -18,7 +18,7 @@ from ...runtime import Mailbox, Runtime
 T = TypeVar("T")
 
 AT_ONCE = 64
-"""The most requests that have a turn at the same time."""
+"""The most requests of waiters that have a turn at the same time."""
 
 TURN_S = 1.0
 """A turn lapses after this many seconds, so that requests that hang on one node do not hold up those to the others."""
@@ -32,7 +32,7 @@ class _Ticket:
 
 
 class Pacer:
-    """Gives turns to `AT_ONCE` requests at a time, in the order of their arrival.
+    """Gives turns to ``at_once`` requests at a time, in the order of their arrival.
 
     A caller waits for its turn for as long as the engine answers the others, even past its own timeout: its request
     would have waited behind theirs anyway.
@@ -41,7 +41,8 @@ class Pacer:
     # Threads share this object without a mutex, which a signal handler could not take. A race can give out a turn too
     # many, and an interrupt can keep one from being given back. Such a turn lapses.
 
-    def __init__(self, runtime: Runtime, patience_s: float) -> None:
+    def __init__(self, runtime: Runtime, patience_s: float, at_once: int | None = None) -> None:
+        self._at_once = at_once or AT_ONCE
         self._runtime = runtime
         self._patience_s = patience_s
         self._turns: dict[object, float] = {}  # when each turn began
@@ -52,7 +53,7 @@ class Pacer:
 
     def try_take(self, key: object) -> bool:
         """Take a turn under ``key`` if one is free and nobody waits."""
-        if self._waiting or self._is_held_back or len(self._turns) >= AT_ONCE:
+        if self._waiting or self._is_held_back or len(self._turns) >= self._at_once:
             return False
         self._turns[key] = self._runtime.now()
         return True
@@ -129,7 +130,7 @@ class Pacer:
             self._turns.pop(key, None)
 
     def _serve(self) -> None:
-        while self._waiting and not self._is_held_back and len(self._turns) < AT_ONCE:
+        while self._waiting and not self._is_held_back and len(self._turns) < self._at_once:
             try:
                 ticket = self._waiting.popleft()
             except IndexError:  # another thread has served the last one

@@ -99,12 +99,15 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     # The following methods subscribe this client to notifications about locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
+        if self._subscriber is not None and not self._closed:
+            # Every waiter comes here, and the mutex would let only one of them pass in each iteration of the loop.
+            self._subscriber.deliver, self._subscriber.resync = deliver, resync
+            return False
         try:
             async with asyncio.timeout(timeout_s), self._subscriber_lock:
                 if self._closed:
                     raise Misuse("this client is closed")
                 if self._subscriber is not None:
-                    self._subscriber.deliver, self._subscriber.resync = deliver, resync
                     return False
                 subscriber = AsyncRedisSubscriber(
                     self._open_connection, self._server.where, self._inbox_channels(), deliver, resync
