@@ -49,10 +49,11 @@ class Meter(Protocol):
 
 def meters() -> list[Meter]:
     """Return a meter for each language. They are imported here, since only they need the libraries that measure."""
+    from .reach_lua import LuaMeter
     from .reach_python import PythonMeter
     from .reach_sql import METER
 
-    return [PythonMeter(), METER]
+    return [PythonMeter(), LuaMeter(), METER]
 
 
 @contextlib.contextmanager

@@ -27,6 +27,9 @@ Published = list[tuple[bytes, bytes]]
 """The messages that commands published, each as its channel and its text."""
 
 _LAST_CHANNEL = b"end"
+instruments: list[Callable[[bytes], bytes]] = []
+"""The functions that add probes to the scripts of clients, while the reach is measured."""
+
 _LAST_MESSAGE = pack("PUBLISH", _LAST_CHANNEL, "")
 _SCRIPT_CALL = re.compile(rb"\$7\r\nEVALSHA\r\n\$40\r\n(\w{40})\r\n|\$4\r\nEVAL\r\n\$(\d+)\r\n")
 _NO_SCRIPT = b"0" * 40
@@ -129,6 +132,9 @@ class Database:
     ``constants`` are the values that the run drew for constants of the scripts.
     """
 
+    is_measured = True
+    """Whether the scripts that run here count towards the reach. Those that only checks run do not."""
+
     def __init__(self, number: int, wall: Callable[[], float], constants: Mapping[str, float]) -> None:
         self._real = real_redis()
         self._number = number
@@ -152,6 +158,8 @@ class Database:
                 at += len(source) + 2
                 sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
                 if sha not in self._scripts:
+                    for instrument in instruments if self.is_measured else ():
+                        source = instrument(source)
                     self._scripts[sha] = self._real.load(edited(source, self._constants))
             parts.append(b"$7\r\nEVALSHA\r\n$40\r\n%b\r\n" % self._scripts.get(sha, _NO_SCRIPT))
         return b"".join(parts) + payload[at:]

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, TypeVar
 from holdfast.contract import Request
 from holdfast.engines.redis.async_calls import AsyncRedisCalls
 from holdfast.engines.redis.engine import CAPABILITIES, RedisEngine
-from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, following, parse_signals
+from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, ReplyParser, following, pack, parse_signals
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Snapshot, Turnstile
 
@@ -48,6 +48,7 @@ class Redis(SingleServer):
         super().__init__(environment)
         self._database = partial(Database, wall=self.wall, constants=of_scripts(environment.plan.constants))
         self._cells, self._scratch = self._database(_CELLS), self._database(_SCRATCH)
+        self._scratch.is_measured = False
         self._copies = [self._database(_COPIES)]
         self._reader = RedisEngine(URL, now=self.clock.now, expects_older=self.expects_older)
         self.channels: dict[bytes, str] = {}
@@ -59,6 +60,8 @@ class Redis(SingleServer):
 
     def execute_commands(self, payload: bytes, count: int) -> list[Any]:
         """Execute what a client sent, pass on the signals that it caused, and return the replies."""
+        if count > 1 and b"}:cell\r\n" in payload:  # a batch may have commands for both databases
+            return [self.execute_commands(pack(*words), 1)[0] for words in ReplyParser().feed(payload)]
         database = self._cells if b"}:cell\r\n" in payload else self._copies[self.serving]
         replies, published = database.execute(payload, count)
         for channel, text in published:

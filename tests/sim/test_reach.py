@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -10,9 +11,15 @@ import pytest
 
 from holdfast.core import election
 from holdfast.core.locks import lease
-from simulator import reach, runner
+from holdfast.engines.quorum import scripts as quorum_scripts
+from holdfast.engines.redis import lock_scripts
+from holdfast.lab.servers.server import NotInstalled
+from simulator import reach, reach_lua, runner
 from simulator.__main__ import main
+from simulator.backends import real_redis
+from simulator.protocols import plan_of
 from simulator.reach_python import PARTS, lines_in_functions
+from simulator.simulation import run
 
 
 def missed_in(function: Callable[..., Any], marks: reach.Marks) -> bool:
@@ -57,3 +64,32 @@ def test_the_report_names_shares_and_missed_lines(capsys: pytest.CaptureFixture[
     lines = capsys.readouterr().out.splitlines()
     assert any(line.startswith("  core/hand_over.py (") and line.endswith("): all") for line in lines)
     assert any(line.startswith("core ") and line.endswith(" %") for line in lines)
+
+
+def test_each_statement_of_a_script_has_its_place_in_a_file() -> None:
+    for source, places in reach_lua.statements().items():
+        for node in reach_lua.statement_nodes(source):
+            text = source[node.start_byte : node.end_byte].decode().partition("\n")[0]
+            if (place := places.get(node.start_byte)) is None:
+                assert re.match(r"local [A-Z_, ]+ = ", text), "only constants are formatted by Python"
+            else:
+                assert text in place.path.read_text().splitlines()[place.line - 1]
+
+
+@pytest.mark.slow
+def test_probes_change_no_run_and_show_the_scripts_that_clients_ran() -> None:
+    try:
+        real_redis.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    plans = [plan_of("lock@redis", seed) for seed in range(1, 6)]
+    marks: reach.Marks = set()
+    with reach.measuring(marks):
+        traces = [run(plan).trace() for plan in plans]
+    assert traces == [run(plan).trace() for plan in plans]
+    ran = {
+        script: {("lua", place) in marks for place in places.values()}
+        for script, places in reach_lua.statements().items()
+    }
+    assert ran[lock_scripts.ENTER_LOCK.source] == {True, False}
+    assert ran[quorum_scripts.STATE.source] == {False}
