@@ -18,12 +18,19 @@ from .backends.store_nodes import CacheNodes, ListedNodes, StoreNodes
 from .constants import CORE
 from .evictor import EVICTIONS
 from .plan import Plan, Ranges, make
+from .workloads.balancing import Balancing
 from .workloads.base import Workload
+from .workloads.cell_entries import CellEntries
 from .workloads.cells import Cells
 from .workloads.detaching import Detaching
 from .workloads.elections import Election
 from .workloads.groups import Group
+from .workloads.hand_overs import HandOver
+from .workloads.health import GroupHealth
+from .workloads.leader_records import LeaderRecords
+from .workloads.lock_uses import LockUses, ReadersAgain
 from .workloads.locks import Crowd, Lock, LongHolds, ReadWrite, Semaphore
+from .workloads.migrations import Migration
 from .workloads.partitions import Partitions
 from .workloads.rate_limits import RateLimit
 from .workloads.sticky_locks import Sticky
@@ -52,6 +59,14 @@ RECIPES: tuple[type[Workload], ...] = (
     Sticky,
     Group,
     Partitions,
+    HandOver,
+    LeaderRecords,
+    Migration,
+    LockUses,
+    ReadersAgain,
+    CellEntries,
+    GroupHealth,
+    Balancing,
 )
 
 BACKENDS: tuple[type[Backend], ...] = (

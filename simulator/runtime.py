@@ -15,6 +15,7 @@ from holdfast.model import NEVER_S, Signal, Turnstile
 
 from .clocks import Clock
 from .scheduler import Dead, Process, Scheduler, Task, Wake, suspended
+from .task_tools import BlockCanceller, TaskLock
 
 T = TypeVar("T")
 
@@ -58,6 +59,11 @@ class Mailbox:
 _BACKGROUND = object()
 """A key in the local values of the tasks that holdfast itself has started."""
 
+
+class NoLoop(Dead, RuntimeError):
+    """Raised for a cleanup in a dead process. Like asyncio's error, it is an `Exception`, which nobody retries."""
+
+
 _UNSHARED = contextlib.nullcontext()
 """A mutex that does nothing: simulated tasks switch only while they wait."""
 
@@ -87,6 +93,12 @@ class SimulatedRuntime:
 
     def mutex(self) -> AbstractContextManager[object]:
         return _UNSHARED
+
+    def lock(self) -> TaskLock:
+        return TaskLock(self._scheduler)
+
+    def block_canceller(self) -> BlockCanceller:
+        return BlockCanceller(self._scheduler)
 
     def mailbox(self) -> Mailbox:
         return Mailbox(self._scheduler, self._process)
@@ -118,6 +130,8 @@ class SimulatedRuntime:
         If the calling task is interrupted meanwhile, it keeps waiting. The exception is raised when the wait is over.
         """
         task = self.spawn(cleanup, "cleanup")
+        if self._process.dead:
+            raise NoLoop
         until = self.now() + timeout_s
         interrupt: BaseException | None = None
         while not task.done and self.now() < until:

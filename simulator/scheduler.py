@@ -207,6 +207,7 @@ class Task:
     def _end(self) -> None:
         """Mark the task as done, and wake the task that waits for its end."""
         self.done = True
+        self.local_values = {}  # their finalizers tell holdfast that the task has ended
         self.process.tasks.pop(self, None)
         if self.joined is not None:
             self._scheduler.at(self._scheduler.now, self.process, self.joined, None)

@@ -16,7 +16,7 @@ from holdfast.core.partitions.intervals import RANK_S, RANKS
 from holdfast.core.partitions.membership import member_info, member_turnstile
 from holdfast.core.partitions.share import ShareBase
 from holdfast.engines.memory import CAPABILITIES
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Misuse
 from holdfast.lab.checkers import Verdict, owners
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, Turnstile
@@ -122,6 +122,9 @@ class Member:
             self._busy.add(partition)
             try:
                 await read_modify_write(self._host, held)
+            except Misuse:
+                if not self._host.session.renewer.closing:  # a callback may still run when its host closes the client
+                    raise
             finally:
                 self._busy.discard(partition)
 

@@ -1,0 +1,98 @@
+"""A workload for `Group.health`: each host is a member, and follows which of the others are alive."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast.aio.group import Health
+from holdfast.contract import Capabilities
+from holdfast.core.groups.failure_detector import THRESHOLD
+from holdfast.lab.checkers import Verdict
+from holdfast.lab.history import Event
+from holdfast.model import UNBOUNDED
+
+from ..checks import peace
+from ..host import Host
+from ..plan import Fault, Plan
+from .application import Application, Attempt, SimulatedClient, expect
+
+TTL_S = 6.0
+LOOKS, LOOK_EVERY_S = 20, TTL_S / 8
+
+SUSPECTED_IN_S = 0.75 * TTL_S
+"""How soon a member must be suspected after its last heartbeat, and so after its death."""
+
+
+class GroupHealth(Application):
+    """In each round a host joins, reads its view of the group's health for some leases, and leaves."""
+
+    protocol = "health"
+    tasks = (1,)
+    most_rounds = 1
+    ttls_s = (TTL_S,)
+    round_s = LOOKS * LOOK_EVERY_S
+
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        return engine.groups
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Give a quarter of the runs a host's death as their only fault."""
+        death = Fault(round(TTL_S * (1 + plan.seed % 7 / 7), 6), "kill", 0, TTL_S)
+        return plan if plan.seed % 4 else plan.but(faults=(death,), think_s=0.0)
+
+    def capacity(self, plan: Plan) -> int:
+        return UNBOUNDED
+
+    async def round(self, host: Host) -> bool:
+        group, now = SimulatedClient(host).group("x"), lambda: host.environment.scheduler.now
+        with Attempt(host, "group:x", 0) as attempt:
+            async with await group.join(ttl_s=TTL_S) as lease, await group.health() as health:
+                since = now()
+                with attempt.holding(lease):
+                    for _ in range(LOOKS):
+                        await host.runtime.sleep(LOOK_EVERY_S)
+                        _check_view(host, health)
+                        alive, suspects = ([one.id for one in some] for some in (health.alive(), health.suspects()))
+                        host.note("health", alive=alive, suspects=suspects, since=since, of=now() - health.age_s)
+        return attempt.acquired
+
+    def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
+        verdicts = super().judge(plan, events)
+        # A heartbeat may be late by a sixth of the TTL, so this needs a faster network than a lease does.
+        is_fast = peace.is_peaceful(plan.but(faults=(), base_s=4 * plan.base_s))
+        if is_fast and all(fault.kind == "kill" for fault in plan.faults):
+            verdicts.append(check_suspicions(events))
+        return verdicts
+
+
+def _check_view(host: Host, health: Health) -> None:
+    for state, members in (("ALIVE", health.alive()), ("SUSPECT", health.suspects())):
+        for member in members:
+            agrees = health.state_of(member) == state and (health.phi(member) >= THRESHOLD) == (state == "SUSPECT")
+            expect(
+                host, agrees, "a member is suspected exactly if its phi has reached the threshold", view=repr(health)
+            )
+
+
+def check_suspicions(events: Sequence[Event]) -> Verdict:
+    """Check a run whose only faults are deaths: the dead are suspected before their leases end, and nobody else is."""
+    verdict = Verdict("suspicions")
+    members: dict[str, str] = {}  # the host of each claim
+    deaths: dict[str, Event] = {}
+    for event in events:
+        if event["what"] == "own":
+            members[event["claim"]] = event["who"]
+        elif event["what"] == "killed":
+            deaths = {claim: event for claim, who in members.items() if who == event["who"]} | deaths
+        elif event["what"] == "health":
+            verdict.checked += 1
+            for claim in event["suspects"]:
+                if claim in members and claim not in deaths:
+                    verdict.add("alive", f"{event['who']} suspects {claim}, which is alive", event)
+            for claim in (claim for claim in event["alive"] if claim in deaths):
+                # An observer learns the length of a lease from a renewal, so it must have seen one.
+                if event["since"] + TTL_S / 2 < deaths[claim]["at"] < event["of"] - SUSPECTED_IN_S:
+                    verdict.add("dead", f"{event['who']} still takes {claim} for alive", deaths[claim], event)
+    return verdict
