@@ -152,6 +152,36 @@ def test_a_body_that_swallows_its_cancellation_still_learns_of_the_loss() -> Non
     fake(scenario)
 
 
+def test_a_lease_that_outlives_its_block_cancels_nothing_afterwards() -> None:
+    async def scenario(hf: AsyncFakeClient) -> None:
+        lock = hf.lock("x", reentrant=True)
+        lease = await lock.acquire()
+        async with lock:
+            pass
+        hf.lose(lease)
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        with pytest.raises(LeaseLost):
+            await lock.release()
+
+    fake(scenario)
+
+
+def test_a_block_inside_an_acquire_turns_its_cancellation_into_lease_lost() -> None:
+    async def scenario(hf: AsyncFakeClient) -> None:
+        lock = hf.lock("x", reentrant=True)
+        await lock.acquire()
+        with pytest.raises(LeaseLost):
+            async with lock as lease:
+                hf.lose(lease)
+                await asyncio.Event().wait()
+        task = asyncio.current_task()
+        assert task is not None
+        assert task.cancelling() == 0
+
+    fake(scenario)
+
+
 def test_an_outer_lease_that_is_lost_ends_both_blocks_and_gives_the_inner_back() -> None:
     async def scenario(hf: AsyncFakeClient) -> None:
         inner_saw: list[type[BaseException]] = []

@@ -301,3 +301,15 @@ def test_a_health_view_that_was_thrown_away_looks_no_more(api: Api) -> None:
         assert not hf.session.watchers
 
     api.run(scenario)
+
+
+def test_a_block_on_trio_leaves_its_cancel_scope_although_its_lock_was_released_by_hand() -> None:
+    async def main() -> None:
+        async with aio.Client(MemoryEngine()) as hf:
+            lock = hf.lock("x")
+            with trio.CancelScope():  # trio raises at its end if a scope within it is still open
+                async with lock:
+                    await lock.release()
+                    await lock.acquire()
+
+    trio.run(main)

@@ -115,6 +115,9 @@ class Both:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        kept = both.not_released_by(*self._live(), self)  # asyncio only
+        if kept is not None and kept._stop_cancelling(error):  # asyncio only
+            await kept._end_cancelled(self, error)
         pair = both.pop(*self._live(), self)
         await both.release(pair, lambda: pair.lease.__aexit__(kind, error, trace), error)
 

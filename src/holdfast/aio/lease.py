@@ -51,11 +51,8 @@ class Lease(AsyncLeaseBase):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        canceller = getattr(self, "_canceller", None)  # asyncio only
-        if canceller is not None:  # asyncio only
-            self._canceller = None
-            if canceller.disarm(error):
-                await self._raise_loss(error)
+        if self._stop_cancelling(error):  # asyncio only
+            await self._raise_loss(error)
         try:
             await self.release()
         except LeaseLost as lost:

@@ -140,7 +140,11 @@ class Lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lease, last = leases.pop_held(self._client.session, self._spec, self)
+        session = self._client.session
+        kept = session.held_leases.not_released_by(self._spec.key, self)  # asyncio only
+        if kept is not None and kept._stop_cancelling(error):  # asyncio only
+            await kept._end_cancelled(self, error)
+        lease, last = leases.pop_held(session, self._spec, self)
         if last:
             await lease.__aexit__(kind, error, trace)
 

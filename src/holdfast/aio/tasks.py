@@ -6,14 +6,15 @@ The module `sync.threads` defines helpers with the same names for the blocking A
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, NoReturn, Protocol, TypeVar, cast
 
 from ..core.locks.lease import LeaseBase
-from ..core.session import Session
-from ..errors import Misuse
+from ..core.session import Session, lost_message
+from ..errors import LeaseLost, Misuse
 from ..runtime import Runtime
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -95,3 +96,17 @@ class AsyncLeaseBase(LeaseBase):
         if getattr(self, "_canceller", None) is None:  # a reentrant lock calls this once for each nested block
             self._canceller = canceller = runtime_of(self._session).block_canceller()
             self.on_lost(canceller.fire)
+
+    def _stop_cancelling(self, error: BaseException | None) -> bool:
+        """Stop cancelling the task, whose block has ended with ``error``. Return whether the loss caused that error."""
+        canceller: BlockCanceller | None = getattr(self, "_canceller", None)
+        if canceller is None:
+            return False
+        self._canceller = None
+        return canceller.disarm(error)
+
+    async def _end_cancelled(self, block: AbstractAsyncContextManager[Any], error: BaseException | None) -> NoReturn:
+        """Leave ``block``, which this lease's loss has cancelled but which does not release it. Raise `LeaseLost`."""
+        with contextlib.suppress(LeaseLost, Misuse):
+            await block.__aexit__(type(error) if error else None, error, None)
+        raise LeaseLost(lost_message(self._claim_state)) from error

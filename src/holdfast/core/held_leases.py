@@ -26,11 +26,11 @@ REMEMBERED = 16
 class Acquisition:
     """One successful acquire of a lock by a thread or task."""
 
-    __slots__ = ("block", "lease")
+    __slots__ = ("block", "entered_with", "lease")
 
     def __init__(self, lease: Any, block: object) -> None:
         # `lease` is set to None if the application releases the lock before its ``with`` block exits.
-        self.lease = lease
+        self.lease = self.entered_with = lease
         # If the lock was acquired by `with my_lock:`, then `block` is the object `my_lock`. If it was acquired by
         # `acquire()`, then `block` is None.
         self.block = block
@@ -43,7 +43,7 @@ class UnscopedAcquisition(Acquisition):
 
     def __init__(self, holder: LeaseHolder, key: str, lease: Any) -> None:
         self.lease = lease
-        self.block = None
+        self.block = self.entered_with = None
         self.holder = holder
         self.key = key
         self.claim_state = lease._claim_state
@@ -334,6 +334,22 @@ class HeldLeases:
             # the thread that entered it.
             own = next((one for one in list(self._everyone) if one.top(key, block)), own)
         return own.take_out(key, block)
+
+    def not_released_by(self, key: str, block: object) -> Any:
+        """Return the lease with which the ``with`` statement of ``block`` began, if its end will not release that.
+
+        That is so if it was released by hand, or if an ``acquire()`` still holds it. Return None otherwise, and also
+        if an outer block began with the same lease.
+        """
+        own = self._own()
+        found = own.top(key, block)
+        if found is None or (found.lease is not None and len(own.held[key]) == 1):
+            return None
+        others = [one for one in own.held[key] if one is not found]
+        if any(one.block is not None and one.entered_with is found.entered_with for one in others):
+            return None
+        is_kept = found.lease is None or any(one.lease is found.lease for one in others)
+        return found.entered_with if is_kept else None
 
     def to_inherit(self) -> list[LeaseHolder]:
         """Return the lock bookkeeping to pass on to a forked child process.

@@ -47,7 +47,8 @@ class Event(NamedTuple):
         detached     END: the holder let go of the lease without releasing it, for another process to take over
 
     The events of one attempt to acquire a lock match this regular expression:
-    ``waiting? (held (renewed | unsure | wanted)* END | gave_up | refused)``.
+    ``(waiting | unsure)* (held (renewed | unsure | wanted)* END | gave_up | refused)``.
+    Before ``held``, ``unsure`` is about the renewal of the place in the queue.
 
     Each attempt has exactly one final event, unless the process dies first. A forked child reports no events for
     attempts that its parent began.

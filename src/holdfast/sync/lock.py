@@ -139,7 +139,8 @@ class Lock:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lease, last = leases.pop_held(self._client.session, self._spec, self)
+        session = self._client.session
+        lease, last = leases.pop_held(session, self._spec, self)
         if last:
             lease.__exit__(kind, error, trace)
 

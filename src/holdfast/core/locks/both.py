@@ -123,8 +123,9 @@ async def acquire(
                 return None
             lease = await resolve(new(left_s()))
             # An application that is migrating to holdfast needs both its old library's lock and the new one. The old
-            # lock may have expired while we waited for the new one, so renew or reacquire it.
-            if lease is not None and (await old.renew() or await old.acquire(0)):
+            # lock may have expired while we waited for the new one, so renew or reacquire it. That takes time, in which
+            # the new one may have ended.
+            if lease is not None and (await old.renew() or await old.acquire(0)) and lease.is_held:
                 held.push(_key(spec), PairedLease(session, old, lease), block)
                 return lease
         except BaseException:
@@ -139,7 +140,7 @@ async def acquire(
         # We need two locks at once, and at least one is missing. Release whatever we hold. A retry must take the other
         # library's lock, `old`, first again, or two clients could deadlock.
         await _undo(session, old, lease)
-        if lease is None:
+        if lease is None or left_s() == 0:
             return None
 
 
@@ -151,6 +152,12 @@ def last(session: Session, spec: LockSpec) -> PairedLease | None:
     """
     pair: PairedLease | None = session.held_leases.top(_key(spec))
     return pair
+
+
+def not_released_by(session: Session, spec: LockSpec, block: object) -> Any:
+    """Return the holdfast lease with which the ``with`` statement of ``block`` began, if it was released by hand."""
+    pair: PairedLease | None = session.held_leases.not_released_by(_key(spec), block)
+    return pair and pair.lease
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:

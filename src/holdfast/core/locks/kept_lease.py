@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Callable
+from operator import attrgetter
 
 from ... import model
 from ...hooks.event import LeaseLife
@@ -21,6 +22,9 @@ from ...model import NEVER_S, Signal, Turnstile
 from ...runtime import Mailbox
 from ..claim_state import ClaimObserver, ClaimState
 from ..session import Session
+from .options import LockSpec
+
+_terms = attrgetter("ttl_s", "renew", "max_hold_s")
 
 
 class StickyUse:
@@ -106,10 +110,10 @@ class KeptLease:
     # The threads and tasks of one client take turns using a single lease on the lock. `user` is the one whose turn it
     # is, and the others wait in `queue`.
 
-    __slots__ = ("_forget", "_session", "batch_s", "claim_state", "key", "queue", "user", "was_kept", "yield_at")
+    __slots__ = ("_forget", "_session", "claim_state", "key", "queue", "spec", "user", "was_kept", "yield_at")
 
-    def __init__(self, session: Session, key: str, forget: Callable[[KeptLease], None]) -> None:
-        """Set up the client's state for the lock ``key``. To save round trips, the client will keep this lock on the
+    def __init__(self, session: Session, spec: LockSpec, forget: Callable[[KeptLease], None]) -> None:
+        """Set up the client's state for the lock ``spec``. To save round trips, the client will keep this lock on the
         server between the application's uses of it.
 
         ``forget`` is a callback that discards this object. It is called once the client has no
@@ -117,8 +121,8 @@ class KeptLease:
         """
         self._session = session
         self._forget = forget
-        self.key = key
-        self.batch_s = 0.0
+        self.key = spec.key
+        self.spec = spec  # the options with which the lease was acquired
         # The client's current lease on the lock, or None. A lease that has been requested but not yet
         # granted is also stored here.
         self.claim_state: ClaimState | None = None
@@ -141,6 +145,10 @@ class KeptLease:
             # notification, so run the callback now.
             self.on_wanted(claim_state)
 
+    def suits(self, spec: LockSpec) -> bool:
+        """Return whether the lease ends as ``spec`` asks: by the same ``ttl_s``, ``renew`` and ``max_hold_s``."""
+        return spec is self.spec or _terms(spec) == _terms(self.spec)
+
     def drop(self) -> None:
         """Forget the lease that this client was keeping for its next acquisition of the lock.
 
@@ -157,7 +165,7 @@ class KeptLease:
         """
         with self._session.mutex:
             if self.claim_state is claim_state:
-                self.yield_at = min(self.yield_at, self._session.runtime.now() + self.batch_s)
+                self.yield_at = min(self.yield_at, self._session.runtime.now() + (self.spec.batch_s or 0.0))
                 if self.user is None:
                     self.schedule_release(claim_state)
             user = self.user

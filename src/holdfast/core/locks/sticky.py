@@ -44,14 +44,14 @@ class StickyLeases:
         Return whether that worked.
 
         ``use`` is the record of this acquisition, and receives the lease. Reuse fails if the lease is missing, busy,
-        about to expire, or due to be released for another client.
+        about to expire, due to be released for another client, or was acquired with other options.
         """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
             if kept is None or kept.user is not None or (claim_state := kept.claim_state) is None:
                 return False
             now = self.now()
-            if now >= kept.yield_at or not _lasts(claim_state, now):
+            if now >= kept.yield_at or not _lasts(claim_state, now) or not kept.suits(spec):
                 return False
             use.kept_lease, use.claim_state, use.over = kept, claim_state, ""
             claim_state.release_at = NEVER_S
@@ -78,7 +78,7 @@ class StickyLeases:
         try:
             if not self._join(use, spec):
                 await self._wait(use, spec, deadline)
-            if not await self._take_kept(use, deadline):
+            if not await self._take_kept(use, spec, deadline):
                 claim_state = await self._new_claim_state(use, spec, deadline)
                 left_s = None if deadline == NEVER_S else max(0.0, deadline - self.now())
                 await leases.acquire(self.session, claim_state, spec.strategy, left_s)
@@ -95,7 +95,7 @@ class StickyLeases:
         use.life = self.session.new_life()
         try:
             acquired = self._join(use, spec, waits=False) and (
-                await self._take_kept(use, NEVER_S)
+                await self._take_kept(use, spec, NEVER_S)
                 or await leases.try_acquire(self.session, await self._new_claim_state(use, spec, NEVER_S))
             )
         except BaseException:
@@ -109,7 +109,7 @@ class StickyLeases:
         with self.session.mutex:
             kept = self._kept.get(spec.key)
             if kept is None:
-                kept = self._kept[spec.key] = KeptLease(self.session, spec.key, self._forget)
+                kept = self._kept[spec.key] = KeptLease(self.session, spec, self._forget)
             use.kept_lease, use.over = kept, ""
             if kept.user is None:
                 kept.user = use
@@ -142,18 +142,18 @@ class StickyLeases:
         if use.life is not None:
             use.life.step(step, spec.turnstile, Claim("", spec.weight, spec.ttl_s), 0)
 
-    async def _take_kept(self, use: StickyUse, deadline: float) -> bool:
+    async def _take_kept(self, use: StickyUse, spec: LockSpec, deadline: float) -> bool:
         kept, now = use.kept_lease, self.now()
         with self.session.mutex:
-            claim_state, wanted = kept.claim_state, now >= kept.yield_at
-            usable = claim_state is not None and not wanted and _lasts(claim_state, now)
+            claim_state, must_go = kept.claim_state, now >= kept.yield_at or not kept.suits(spec)
+            usable = claim_state is not None and not must_go and _lasts(claim_state, now)
             if claim_state is not None:
                 use.claim_state = claim_state
                 if not usable:
                     kept.drop()
         if claim_state is None:
             return False
-        if not usable and not wanted:
+        if not usable and not must_go:
             with contextlib.suppress(HoldfastError):
                 status = await self.session.renew_one(claim_state, deadline)
                 usable = status.state is State.ADMITTED and not claim_state.ended
@@ -174,7 +174,7 @@ class StickyLeases:
             await self.session.listen(deadline)
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state, claim_state.life = claim_state, use.life
-        use.kept_lease.batch_s = spec.batch_s or 0.0
+        use.kept_lease.spec = spec
         # Remember the lock request before it is sent. The server may grant it just as Ctrl-C interrupts us, and we must
         # then be able to release the lock.
         use.kept_lease.keep(claim_state)

@@ -244,6 +244,10 @@ class PartitionObserver:
         if stored is not None:
             self.preference, self._preference_epoch = stored, assignment.epoch
 
+    def keep_preference(self, preference: Preference, epoch: int) -> None:
+        """Remember a preference that the assignments up to ``epoch`` do not have."""
+        self.preference, self._preference_epoch = preference, epoch + 1
+
     def _store_share(self, found: stored_shares.StoredShare) -> None:
         """Cache this process's share of the workload. ``found`` was just read from the server, and lists the partitions
         that are assigned to this process.

@@ -127,12 +127,20 @@ class PreferenceWriter:
         ``change`` takes the old settings and returns the new ones. ``what`` is a description to record with the change,
         for example "declined partition 3".
         """
-        member_id, name = self._membership.id, self._membership.worker
+        member_id, name, assigner = self._membership.id, self._membership.worker, self._assigner
         if not member_id:
             raise LeaseLost(
                 f"this process is no longer a member of the partition group {self._turnstile.name!r}, so it "
                 "cannot change which partitions it gets"
             )
         why = f"{self._session.owner if name == member_id else name} {what}"
-        last = self._assigner.preference._replace(member=member_id)
-        self._assigner.remember_preference(await prefer(self._session, self._turnstile, self._ttl_s, last, change, why))
+        last = assigner.preference._replace(member=member_id)
+        assignment = await prefer(self._session, self._turnstile, self._ttl_s, last, change, why)
+        stored = assignment.stored_preference(member_id)
+        if self._membership.id not in (member_id, ""):
+            await self._write(change, what)  # this process has joined again meanwhile, and the old id counts no more
+        elif stored is not None and change(stored) == stored:
+            assigner.remember_preference(assignment)
+        else:
+            # The membership has expired, and the assignment keeps nothing for it. `restore` sends this after rejoining.
+            assigner.keep_preference(change(assigner.preference._replace(member=member_id)), assignment.epoch)
