@@ -14,7 +14,7 @@ The modules that simulate servers:
 
 * ``backends`` defines the kinds of servers that clients can connect to.
 * ``server`` simulates a single server that keeps its locks in memory.
-* ``quorum`` connects the real client code to simulated Redis servers (``quorum_server``, ``node``, ``node_cells``).
+* ``quorum`` runs the engine on several Redis servers (``quorum_server``, ``quorum_link``).
 * ``store_nodes``, ``store_server`` and ``store_client`` simulate the replicated key-value store.
 
 The modules that check and report results:

@@ -11,7 +11,7 @@ from .backends.base import Backend
 from .backends.documents import Documents
 from .backends.memory import Memory
 from .backends.postgres import Postgres
-from .backends.quorum_nodes import Quorum
+from .backends.quorum import Quorum
 from .backends.redis import Redis, RedisLayout1
 from .backends.sqlite import Sqlite
 from .backends.store_nodes import CacheNodes, ListedNodes, StoreNodes

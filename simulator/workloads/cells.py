@@ -5,8 +5,6 @@ Clients also try to write after they have lost the right to do so, for example a
 
 from __future__ import annotations
 
-from typing import Any
-
 from holdfast.core import cell as cells
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
@@ -14,7 +12,6 @@ from holdfast.errors import HoldfastError
 from holdfast.model import Turnstile
 
 from ..host import Host
-from ..plan import Plan
 from .base import OpenedCell, Workload, acquire_lease, increment, number, open_cell, release_lease
 
 
@@ -26,20 +23,12 @@ class Cells(Workload):
 
     protocol = "cells"
 
-    @property
-    def versions(self) -> bool:
-        """Whether the versions that reads return are checked. A quorum raises the fence before the version."""
-        return self.backend.name != "quorum"
-
-    def facts(self, plan: Plan) -> dict[str, Any]:
-        return {**super().facts(plan), "stepwise": not self.versions}
-
     async def round(self, host: Host) -> bool:
         plan, random = host.plan, host.random.random
         turnstile = Turnstile("lock", host.key(), 1)
         spec = LockSpec(turnstile, ttl_s=plan.ttl_s, renew=random() < 0.5)
         for _ in range(int(random() * 3)):
-            await read_cell(host, turnstile.address, self.versions)
+            await read_cell(host, turnstile.address)
         held = await acquire_lease(host, leases.new_claim_state(host.session, spec), QUEUE, None)
         if held is None:
             return False
@@ -53,14 +42,14 @@ class Cells(Workload):
             for _ in range(1 + int(random() * 3) if openings else 0):
                 await increment(host, openings[-1] if random() < 0.8 else openings[int(random() * len(openings))])
                 if random() < 0.4:
-                    await read_cell(host, turnstile.address, self.versions)
+                    await read_cell(host, turnstile.address)
         return await release_lease(host, held)
 
 
-async def read_cell(host: Host, cell: str, versions: bool) -> None:
+async def read_cell(host: Host, cell: str) -> None:
     """Read the stored value ``cell`` from the simulated machine ``host``, without holding the value's lock.
 
-    The call and its result are added to the run's event log. If ``versions`` is true, so is the value's version number.
+    The call and its result are added to the run's event log.
     """
     id = host.new_id()
     host.note("call", id=id, op="read", key=cell)
@@ -69,5 +58,4 @@ async def read_cell(host: Host, cell: str, versions: bool) -> None:
     except HoldfastError:
         host.note("unknown", id=id)
     else:
-        result = {"version": snapshot.version} if versions else {}
-        host.note("done", id=id, value=number(snapshot.value), **result)
+        host.note("done", id=id, value=number(snapshot.value), version=snapshot.version, token=snapshot.token)

@@ -1,30 +1,60 @@
 """A cell on a few nodes, with clients that use it at the same time while messages are late, reordered or lost.
 
-The requests are those of the real engine, and the nodes are those of the simulator, which answer as the scripts do. A
-seed decides what goes wrong. The result is a history for a checker. There are no leases in this model: an earlier
-holder never learns that it lost the lock, so only the fence protects the cell.
+The requests and the scripts are those of the real engine, and each node is a database of the simulator's Redis server.
+A seed decides what goes wrong. The result is a history for a checker. There are no leases in this model: an earlier
+holder never learns that it lost the lock, so only the fence protects the cell. That makes races frequent which are rare
+in the simulator.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from random import Random
 from typing import Any
 
-from holdfast.engines.quorum import cell_reads, cells
-from holdfast.engines.quorum.nodes import NOT_ASKED
-from holdfast.engines.quorum.rounds import QuorumRound, Replies
-from holdfast.engines.redis.protocol import bulk
+from holdfast.contract import LAYOUT
+from holdfast.engines.quorum import cell_openings, cell_reads, cells
+from holdfast.engines.quorum.cell_copies import QuorumCell
+from holdfast.engines.quorum.nodes import NODE_KEYS, NOT_ASKED
+from holdfast.engines.quorum.rounds import Operation, QuorumRound, Replies
+from holdfast.engines.redis.nodes.connections import RequestPacker
+from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, pack
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import CellReply, Fence
-from simulator.backends.node import arguments
-from simulator.backends.node_cells import CELL_SCRIPTS, Cell
+from simulator.backends.real_redis import Database
+from simulator.clocks import EPOCH_S
 
 KEY = "cell"
-KEYS = 4 * bulk(KEY)
+KEYS = NODE_KEYS + bulk(KEY) + bulk("entries")
 TRIES = 3
 
 Client = Generator[QuorumRound, Replies, None]
+
+
+class Node:
+    """A node that has a vote. It is ``whole`` if it has never lost data."""
+
+    def __init__(self, number: int, whole: bool = True) -> None:
+        self.run = 0
+        self._database = Database(number, lambda: EPOCH_S, {})
+        self._admit(whole)
+
+    def _admit(self, whole: bool) -> None:
+        fields = ("v", str(LAYOUT), "run", str(self.run), "floor", "0", "whole", str(int(whole)))
+        self._database.execute(pack("HSET", f"{CHANNELS}quorum:node", *fields), 1)
+
+    def wipe(self) -> None:
+        """Restart with an empty disk, and get the vote back."""
+        self.run += 1
+        self._database.forget()
+        self._admit(whole=False)
+
+    def do(self, body: ScriptCall, run: int | None = None) -> Any:
+        """Execute a request that was sent to the process ``run``."""
+        packer = RequestPacker([b"1", b"%d" % (self.run if run is None else run)])
+        (reply,), _ = self._database.execute(packer.pack(body, with_text=True), 1)
+        assert not isinstance(reply, ErrorReply), reply.text
+        return reply
 
 
 class Asked:
@@ -41,19 +71,27 @@ class Model:
     def __init__(self, seed: int, size: int, holders: int, readers: int) -> None:
         self.random = Random(seed)
         self.size = size
-        self.nodes = [Cell() for _ in range(size)]
+        replaced = self.random.choice((0, 0, 0, 0, 1, size))
+        self.nodes = [Node(number, whole=number >= replaced) for number in range(size)]
+        self.now = 0.0
+        self.cell = QuorumCell(size, KEYS, lambda: self.now)
+        self.wipes = self.random.choice((0.0, 0.0, 0.03))  # how often a node of one minority loses its data
         self.events: list[dict[str, Any]] = []
         self.bad = self.random.choice((0.0, 0.1, 0.3))  # how much goes wrong
-        self._way: list[tuple[Asked, int, Any]] = []  # requests
+        self._way: list[tuple[Asked, int, Any, int]] = []  # requests
         self._back: list[tuple[Asked, int, Any]] = []  # replies
         self._asked: list[Asked] = []
         clients = [self._holder(token) for token in range(1, holders + 1)] + [self._reader() for _ in range(readers)]
         self._waiting = clients  # yet to begin
+        self._paces = {
+            (client, node): self.random.choice((1.0, 1.0, 1.0, 0.05)) for client in clients for node in range(size)
+        }
 
     def run(self) -> list[dict[str, Any]]:
         random = self.random
         while self._waiting or self._asked:
             chances = [(self._begin, 0.05), (self._deliver, 1.0), (self._answer, 1.0), (self._time_out, 0.02)]
+            chances.append((self._wipe, self.wipes))
             do = random.choices([chance[0] for chance in chances], [chance[1] for chance in chances])[0]
             do()
         return self.events
@@ -65,17 +103,24 @@ class Model:
             client = self._waiting.pop(self.random.randrange(len(self._waiting)))
             self._go_on(client, None)
 
+    def _wipe(self) -> None:
+        self.nodes[self.random.randrange((self.size - 1) // 2)].wipe()
+        self.now += 1.0  # it has sat out
+
     def _deliver(self) -> None:
         if not self._way:
             return
-        asked, number, body = self._way.pop(self.random.randrange(len(self._way)))
+        at = self.random.randrange(len(self._way))
+        if self.random.random() > self._paces[self._way[at][0].client, self._way[at][1]]:
+            return
+        asked, number, body, run = self._way.pop(at)
         how = self.random.random()
         if how < self.bad:
             lost = self.random.choice((None, Unavailable("refused"), OutcomeUnknown("closed")))
             if lost is not None:
                 self._back.append((asked, number, lost))
             return
-        reply = CELL_SCRIPTS[body.script](self.nodes[number], [*arguments(body)[1], b"1", b"run"], True, 0.0)
+        reply = self.nodes[number].do(body, run)
         self._back.append((asked, number, OutcomeUnknown("closed") if how < 1.5 * self.bad else reply))
 
     def _answer(self) -> None:
@@ -102,7 +147,7 @@ class Model:
             return
         asked = Asked(client, round, self.size)
         self._asked.append(asked)
-        self._way += [(asked, number, body) for number, body in round.bodies.items()]
+        self._way += [(asked, number, body, self.nodes[number].run) for number, body in round.bodies.items()]
         if round.enough(asked.replies):
             self._end(asked)
 
@@ -116,11 +161,11 @@ class Model:
     def _holder(self, token: int) -> Client:
         """It writes under its openings, also of before, as long as it hears how that went."""
         for opening in range(1, self.random.choice((1, 2)) + 1):
-            fence, choice = Fence("lock:x", token, f"claim {token}", opening), cells.ChosenCopy()
+            fence, choice = Fence("lock:x", token, f"claim {token}", opening), cell_openings.ChosenCopy()
             id = self._note("call", op="open", token=token, claim=fence.claim, opening=opening)
-            reply = yield from self._insist(lambda: cells.open_cell(self.size, KEYS, fence, choice))  # noqa: B023
+            reply = yield from self._insist(lambda: cell_openings.open_cell(self.cell, fence, choice))  # noqa: B023
             if reply is None or not reply.accepted:
-                self._note("unknown", id=id)  # also where it is refused: one that began to open shuts out others
+                self._note("unknown" if reply is None else "refused", id=id)
                 continue
             self._note("done", id=id, value=_number(reply.value), version=reply.version)
             yield from self._write(fence, id, reply.version)
@@ -130,7 +175,7 @@ class Model:
             value = fence.token * 100 + fence.opening * 10 + number
             id = self._note("call", op="put", under=under, value=value)
             put = cells.PutArguments(fence, version, id, b"%d" % value, ())
-            reply = yield from self._insist(lambda: cells.put(self.size, KEYS, put))  # noqa: B023
+            reply = yield from self._insist(lambda: cells.put(self.cell, put))  # noqa: B023
             if reply is None:
                 self._note("unknown", id=id)
                 return
@@ -138,14 +183,14 @@ class Model:
                 version = reply.version
                 self._note("done", id=id, version=version)
             else:
-                self._note("unknown" if reply.unsure else "failed", id=id)  # as above
+                self._note("unknown" if reply.unsure else "refused", id=id)
 
-    def _insist(self, make: Any) -> Generator[QuorumRound, Replies, CellReply | None]:
-        """As `core.calls` does; None where it stays unknown."""
+    def _insist(self, make: Callable[[], Operation[CellReply]]) -> Operation[CellReply | None]:
+        """Retry as a session does. Return None if the client gives up, or dies, before it has a reply."""
         unknown = False
-        for _ in range(TRIES):
+        for _ in range(self.random.choice((1, TRIES, TRIES))):
             try:
-                reply: CellReply = yield from make()
+                reply = yield from make()
             except OutcomeUnknown:
                 unknown = True
             except Unavailable:
@@ -158,11 +203,11 @@ class Model:
         for _ in range(3):
             id = self._note("call", op="read")
             try:
-                snapshot = yield from cell_reads.read(self.size, KEYS, ())
+                snapshot = yield from cell_reads.read(self.cell, ())
             except HoldfastError:
                 self._note("unknown", id=id)
             else:
-                self._note("done", id=id, value=_number(snapshot.value))
+                self._note("done", id=id, value=_number(snapshot.value), version=snapshot.version, token=snapshot.token)
 
 
 def _number(value: bytes | None) -> int | None:

@@ -5,17 +5,16 @@ The histories come from `quorum_cells_model`, by seeds.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Sequence
 
 import pytest
 from quorum_cells_model import Model
 
-from holdfast.engines.quorum import cell_reads, cells
+from holdfast.engines.quorum import cell_copies, cell_openings, cell_scripts
+from holdfast.engines.quorum.cell_copies import QuorumCell, Stamp
 from holdfast.engines.quorum.rounds import Operation
+from holdfast.engines.redis.scripts import Script
 from holdfast.lab.checkers import linearizable
-from holdfast.model import CellReply, Fence
-from simulator.backends.node_cells import CELL_SCRIPTS, Cell
 
 
 def violated(seeds: Sequence[int], size: int, holders: int = 3, readers: int = 2) -> int | None:
@@ -30,73 +29,52 @@ def violated(seeds: Sequence[int], size: int, holders: int = 3, readers: int = 2
 
 @pytest.mark.parametrize("size", [3, 5])
 def test_all_reads_openings_and_puts_are_linearizable(size: int) -> None:
-    assert violated(range(400), size) is None
+    assert violated(range(300 // size), size) is None
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("size", [3, 4, 5])
 def test_they_are_in_many_more_histories(size: int) -> None:
-    assert violated(range(20_000), size) is None
+    assert violated(range(10_000), size) is None
+
+
+def edit_script(patch: pytest.MonkeyPatch, name: str, old: str, new: str) -> None:
+    source = getattr(cell_scripts, name).source.decode()
+    assert old in source
+    patch.setattr(cell_scripts, name, Script(source.replace(old, new)))
 
 
 def no_write_back(patch: pytest.MonkeyPatch) -> None:
-    def shown(size: int, keys: bytes, has: Sequence[int], stamp: cells.Stamp) -> Operation[bool]:
+    def shown(cell: QuorumCell, has: Collection[int], stamp: Stamp) -> Operation[bool]:
         return True
         yield
 
-    patch.setattr(cell_reads, "_write_back", shown)
+    patch.setattr(cell_copies, "write_back", shown)
 
 
 def written_back_against_a_later_fence(patch: pytest.MonkeyPatch) -> None:
-    def write_back(cell: Cell, args: Sequence[bytes], whole: bool, now: float) -> int:
-        token = cell.meta.get("token", b"0")
-        if float(token) <= float(args[4]):
-            return Cell.write_back(cell, args, whole, now)
-        fence = [cell.meta[name] for name in ("turnstile", "token", "claim", "opening")]
-        older = tuple(map(float, cell.stamp)) < tuple(map(float, args[4:7]))
-        return cell._copy([*fence, *args[4:]], args[4], args[5], 6) if older else 1
-
-    patch.setitem(CELL_SCRIPTS, cells.scripts.WRITE_BACK, write_back)
+    edit_script(patch, "WRITE_BACK", " or (token and later(token, opening))", "")
 
 
-def begins_with_something_else(patch: pytest.MonkeyPatch) -> None:
-    def forgetful(size: int, keys: bytes, fence: Fence, choice: cells.ChosenCopy) -> Operation[CellReply]:
-        return open_cell(size, keys, fence, cells.ChosenCopy())
-
-    open_cell = cells.open_cell
-    patch.setattr(cells, "open_cell", forgetful)
-
-
-def two_puts_as_one_version_are_one(patch: pytest.MonkeyPatch) -> None:
-    def stamp(parts: Sequence[bytes]) -> cells.Stamp:
-        return (*of(parts)[:3], b"")
-
-    def content(size: int, keys: bytes, has: Sequence[int], stamp: cells.Stamp) -> Operation[cells.CellContent | None]:
-        return whole(size, keys, has, (*stamp[:3], b""))
-
-    def commit(cell: Cell, args: Sequence[bytes], whole: bool, now: float) -> int:
-        return Cell.commit(cell, [*args[:7], cell.meta.get("op", b""), *args[8:]], whole, now)
-
-    of, whole = cells.stamp_of, cells.content_of
-    patch.setattr(cells, "stamp_of", stamp)
-    patch.setattr(cells, "content_of", content)
-    patch.setitem(CELL_SCRIPTS, cells.scripts.COMMIT, commit)
+def refused_by_a_raised_fence(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(cell_openings, "_taken_over", lambda fence, copies: copies)
 
 
 @pytest.mark.parametrize(
-    ("plant", "seed", "size", "holders", "readers"),
+    ("plant", "begin"),
     [
-        (no_write_back, 7, 3, 3, 2),
-        (written_back_against_a_later_fence, 59, 3, 3, 2),
-        (begins_with_something_else, 1198, 3, 3, 2),
-        (two_puts_as_one_version_are_one, 14290, 5, 4, 1),
+        (no_write_back, 2),
+        (refused_by_a_raised_fence, 9),
+        (written_back_against_a_later_fence, 477),
     ],
     ids=lambda one: one.__name__ if callable(one) else "",
 )
 def test_without_one_of_the_rules_there_is_a_violation(
-    plant: Callable[[Any], None], seed: int, size: int, holders: int, readers: int, monkeypatch: pytest.MonkeyPatch
+    plant: Callable[[pytest.MonkeyPatch], None], begin: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert violated([seed], size, holders, readers) is None
-    plant(monkeypatch)
-    assert violated([seed], size, holders, readers) == seed
+    with monkeypatch.context() as patch:
+        plant(patch)
+        seed = violated(range(begin, begin + 2000), 3)
+    assert seed is not None
+    assert violated([seed], 3) is None

@@ -44,8 +44,7 @@ These events let `checkers.agreement` compare what processes believe with what t
 The remaining events describe the test itself:
 
 * ``start``: the test's settings. ``capacity`` is the number of permits, 1 by default. It can be one number for all
-  locks, or a mapping from lock names to numbers. ``stepwise`` is set if the engine passes on the right to write in two
-  steps: it first blocks the old lock holder, and then admits the new one. See `checkers.stepwise`.
+  locks, or a mapping from lock names to numbers.
 * ``killed``, ``paused``, ``resumed``: the test did this to the process ``who``. For a kill, ``at`` is just before the
   signal was sent, and ``until`` is when the process was seen to be dead.
 * ``fault``, ``healed``: an injected fault began or ended. ``kind`` names the fault, and ``of`` its target.

@@ -18,6 +18,7 @@ The second group says which write produced the current content:
     at        the value of `token` when the content was written
     in        the value of `opening` when the content was written
     version   the version number of the content
+    by        the token and the claim of its writer, kept when a later holder registers
 
 A write is accepted only if both groups match what the writer expects. A server that has missed a write therefore
 refuses further ones, until it gets a copy of the newest content.
@@ -34,7 +35,7 @@ _CELL = r"""
 if ARGV[#ARGV - 1] == '0' then return 'U' end
 local meta, entries = KEYS[3], KEYS[4]
 local found = call('HMGET', meta, 'turnstile', 'token', 'claim', 'opening', 'at', 'in', 'version', 'op', 'applied',
-  'dropped')
+  'dropped', 'by')
 local turnstile, token, claim, opening = found[1], found[2], found[3], found[4]
 local at, within, version = found[5] or '0', found[6] or '0', found[7] or '0'
 local op, applied, dropped = found[8], found[9], found[10]
@@ -44,6 +45,20 @@ local same = turnstile == ARGV[1] and token == ARGV[2] and claim == ARGV[3] and 
 -- The value may be large, so only scripts that return it read it.
 local function value()
   return call('HGET', meta, 'value')
+end
+
+-- Return a reply that describes this server's copy, followed by `...`. `CellCopy.of` parses it.
+local function describe(outcome, ...)
+  local by, writer = string.match(found[11] or '', '^(%d+) (.*)$')
+  writer = at == token and claim or by == at and writer or ''
+  return {outcome, stands and 1 or 0, at, within, version, dropped and 1 or 0, op or '', writer,
+    turnstile or '', token or '0', claim or '', opening or '0', ...}
+end
+
+-- Return whether the stamp is of an earlier opening than the one given.
+local function written_before(token, opening)
+  local ahead = tonumber(token) - tonumber(at)
+  return ahead > 0 or (ahead == 0 and tonumber(opening) > tonumber(within))
 end
 
 -- Return whether the calling writer is newer than the stored one. It is newer if it has a higher fencing token, or if
@@ -56,7 +71,12 @@ end
 
 -- Record the caller as the only client that may write the cell.
 local function fence()
-  call('HSET', meta, 'turnstile', ARGV[1], 'token', ARGV[2], 'claim', ARGV[3], 'opening', ARGV[4])
+  if at == token then
+    found[11] = token .. ' ' .. claim
+    call('HSET', meta, 'by', found[11])
+  end
+  turnstile, token, claim, opening = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
+  call('HSET', meta, 'turnstile', turnstile, 'token', token, 'claim', claim, 'opening', opening)
   call('PERSIST', meta)
 end
 
@@ -92,22 +112,16 @@ def _script(body: str) -> Script:
 #   3. the id of its lock request
 #   4. the registration number, which goes up each time the same holder registers again
 
-# This script registers the caller as the only client that may write a value, by storing its fencing token. It returns:
-#   1. the outcome: 1 for success, 0 if the token is outdated, 2 if a different lock protects the value
-#   2. the token that is stored now
-#   3-4. the token and registration number of the client that last wrote the value
-#   5. the value's version number
-#   6. the unique id of the last write
-#   7. 1 if this server's copy can be trusted, 0 if it may have been lost
-#   8. the value, or for outcome 2 the other lock's name
+# This script registers the caller as the only client that may write a value, by storing its fencing token. It describes
+# the copy, followed by the value. The outcome is 1 for success, 0 if the token is outdated, and 2 if a different lock
+# protects the value.
 RAISE = _script(r"""
-if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
-local accepted = same or newer()
-if accepted and not same then fence() end
--- A tombstone with the caller's own stamp looks committed, so no COMMIT follows that would revive the cell.
-if accepted and dropped and at == ARGV[2] and within == ARGV[4] then stamp(version) end
-return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version, op or '', stands and 1 or 0,
-  accepted and value()}
+if turnstile and turnstile ~= ARGV[1] then return describe(2) end
+if not same then
+  if not newer() then return describe(0) end
+  fence()
+end
+return describe(1, value())
 """)
 
 # This script tags a stored value with a new lock holder's fencing token, so that unfinished writes by earlier holders
@@ -118,29 +132,28 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
 #   9. the new version number
 COMMIT = _script(r"""
 if not same then return 0 end
-if at == ARGV[2] and within == ARGV[4] then return 1 end
+if at == ARGV[2] and within == ARGV[4] and not dropped then return 1 end
 if not stands or at ~= ARGV[5] or within ~= ARGV[6] or version ~= ARGV[7] or (op or '') ~= ARGV[8] then return 0 end
 stamp(ARGV[9])
 call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# This script returns all the data and metadata of a replicated record, for copying it to another Redis server.
-# `CellContent.of` parses the reply.
-DUMP = _script(r"""
-local content = value()
-return {at, within, version, op or '', applied or '', content and 1 or 0, content or '',
-  turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
-""")
+# This script describes the copy, and changes nothing.
+DESCRIBE = _script("return describe(1)")
+
+# This script returns the whole copy, for another server. `CellContent.of` parses the reply.
+DUMP = _script("return describe(1, value(), applied or '', call('HGETALL', entries))")
 
 # This script overwrites a replicated record on a Redis server that has missed a write. It returns 1 on success.
-# The arguments are:
+# A server that has lost the cell has also forgotten which writers it must refuse. It takes the copy only from a writer
+# that has registered there since, and has thus seen the loss. The arguments are:
 #   1-4. the writer's lock name (`turnstile`), fencing token, lock request id and registration number
 #   5. the version number
 #   6 and up. the record's data
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
-if not same and not newer() then return 0 end
+if not same and not (stands and newer()) then return 0 end
 if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]) then return 1 end
 return copy(ARGV[2], ARGV[4], 5)
 """)
@@ -173,18 +186,20 @@ return copy(ARGV[5], ARGV[6], 7)
 #   7-8. whether to replace the value, and the new value
 #   9 and up. the updates to the dictionary
 #
-# The reply is {outcome, stored fencing token, version, a success flag for each update}. The three outcomes are:
-#   1: success
-#   0: another writer has taken over
-#   3: this server has missed an earlier write
+# After a write, the reply is {1, version, a success flag for each update}. Otherwise it describes the copy, with one of
+# these outcomes:
+#   0: another writer has taken over, or the cell was dropped
+#   3: this server has missed an earlier write, or has lost the cell
 PUT = _script(r"""
 if not same then
-  local missed_it = not dropped and (not turnstile or turnstile == ARGV[1]) and newer()
-  return {missed_it and 3 or 0, token or '0', version, ''}
+  local is_gone = dropped and not written_before(ARGV[2], ARGV[4])
+  if is_gone or (turnstile and turnstile ~= ARGV[1]) or not newer() then return describe(0) end
+  if not stands then fence() end  -- RESTORE asks for this
+  return describe(3)
 end
-if at ~= token or within ~= opening then return {3, token, version, ''} end
-if op == ARGV[6] then return {1, token, version, applied} end
-if version ~= ARGV[5] then return {3, token, version, ''} end
+if at ~= token or within ~= opening then return describe(3) end
+if op == ARGV[6] then return {1, version, applied} end
+if version ~= ARGV[5] then return describe(3) end
 version = call('HINCRBY', meta, 'version', 1)
 if ARGV[7] == '1' then call('HSET', meta, 'value', ARGV[8]) end
 local done = {}
@@ -201,23 +216,14 @@ for i = 9, #ARGV - 2, 3 do
 end
 applied = table.concat(done)
 call('HSET', meta, 'op', ARGV[6], 'applied', applied)
-return {1, token, tostring(version), applied}
+return {1, tostring(version), applied}
 """)
 
 # This script reads a lock-protected record, which consists of a value and a dictionary. The arguments are:
 #   1. '1' to read the value
 #   2. 'all' to read the whole dictionary, or 'keys' followed by the keys to read
-# The reply is a list:
-#   1. 0 if this server may have lost the record, else 1
-#   2-5. the record's version, in four fields
-#   6. 1 if the record was deleted
-#   7-8. the fencing token and request id of the latest lock holder
-#   9-10. the value and the dictionary
-READ = Script(
-    LAYOUT_LINE,
-    NODE,
-    _CELL,
-    r"""
+# The reply describes the copy, followed by the value and the dictionary.
+READ = _script(r"""
 local reply = {}
 if ARGV[2] == 'all' then
   reply = call('HGETALL', entries)
@@ -230,17 +236,20 @@ else
     end
   end
 end
-return {stands and 1 or 0, at, within, version, op or '', dropped and 1 or 0, token or '0', claim or '',
-  ARGV[1] == '1' and value(), reply}
-""",
-)
+return describe(1, ARGV[1] == '1' and value(), reply)
+""")
 
-# This script deletes a replicated value on one Redis server, and returns whether it existed. It leaves a tombstone for
-# a day. Otherwise read repair could restore the value from a server that missed the deletion.
+# This script deletes a replicated value on one Redis server, and returns 1. It leaves a tombstone for a day. Otherwise
+# read repair could restore the value from a server that missed the deletion. The arguments are:
+#   1-3. the token, registration number and version of the newest copy. The tombstone must be newer than that, also on a
+#        server that has missed writes.
 DROP = _script(r"""
-if not found[5] and not token then return 0 end
+local same_opening = at == ARGV[1] and within == ARGV[2]
+if written_before(ARGV[1], ARGV[2]) or (same_opening and tonumber(version) < tonumber(ARGV[3])) then
+  at, within, version = ARGV[1], ARGV[2], ARGV[3]
+end
 call('DEL', meta, entries)
 call('HSET', meta, 'dropped', 1, 'at', at, 'in', within, 'version', string.format('%.0f', tonumber(version) + 1))
 call('PEXPIRE', meta, 86400000)
-return dropped and 0 or 1
+return 1
 """)

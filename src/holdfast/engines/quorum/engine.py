@@ -22,8 +22,9 @@ from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Requ
 from ...errors import Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, State, Turnstile
 from ..redis.protocol import CHANNELS, ScriptCall, bulk
-from . import cell_reads, cells, listing, protocol, scripts
+from . import cell_openings, cell_reads, cells, listing, protocol, scripts
 from .async_links import AsyncQuorumLink
+from .cell_copies import QuorumCell
 from .links import QuorumLink
 from .nodes import NODE_KEYS, READMISSION, QuorumNodes, targets_at, warn_if_even
 from .rounds import Operation, run_on_majority
@@ -181,20 +182,20 @@ class QuorumEngine:
     # The following methods build the requests for cells (values that only a lock's holder may write).
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        choice = cells.ChosenCopy()
-        return _request("open", lambda nodes: cells.open_cell(nodes.size, self._cell(cell), fence, choice))
+        choice = cell_openings.ChosenCopy()
+        return _request("open", lambda nodes: cell_openings.open_cell(self._cell(nodes, cell), fence, choice))
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
         put = cells.PutArguments(fence, version, op_id, value, changes)
-        return _request("put", lambda nodes: cells.put(nodes.size, self._cell(cell), put))
+        return _request("put", lambda nodes: cells.put(self._cell(nodes, cell), put))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
-        return _request("read", lambda nodes: cell_reads.read(nodes.size, self._cell(cell), keys, with_value))
+        return _request("read", lambda nodes: cell_reads.read(self._cell(nodes, cell), keys, with_value))
 
     def drop(self, cell: str) -> Request[bool]:
-        return _request("drop", lambda nodes: cells.drop(nodes.size, self._cell(cell)))
+        return _request("drop", lambda nodes: cells.drop(self._cell(nodes, cell)))
 
     # The following helpers build the parts of a request, such as its Redis keys.
 
@@ -211,9 +212,9 @@ class QuorumEngine:
     def _keys(self, turnstile: Turnstile, claim_id: str) -> bytes:
         return NODE_KEYS + self._base_keys(turnstile) + bulk(f"{self._base(turnstile.address)}:x:{claim_id}")
 
-    def _cell(self, cell: str) -> bytes:
+    def _cell(self, nodes: QuorumNodes, cell: str) -> QuorumCell:
         base = self._base(f"cell:{cell}")
-        return NODE_KEYS + bulk(f"{base}:cell") + bulk(f"{base}:entries")
+        return QuorumCell(nodes.size, NODE_KEYS + bulk(f"{base}:cell") + bulk(f"{base}:entries"), nodes.now)
 
     def _shard(self, turnstile: Turnstile) -> bytes:
         return bulk(b"%d" % (zlib.crc32(f"{self._namespace}:{turnstile.address}".encode()) % SHARDS))

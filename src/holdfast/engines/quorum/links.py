@@ -16,7 +16,7 @@ from ..common.operations import run
 from ..redis.nodes.connections import NodeConnections
 from ..redis.nodes.group import PROGRESS
 from ..redis.target import RedisTarget
-from .nodes import GRACE_S, NOT_ASKED, QuorumNodes
+from .nodes import STILL_RUNNING, QuorumNodes, RoundReplies
 from .rounds import Operation, QuorumRound
 from .signals import QuorumSubscribers
 
@@ -88,10 +88,7 @@ class QuorumLink:
         if not claim_id:
             return request.parse(self._run(start, until, waits))
         if not self._claims.enter(claim_id, max(0.0, until - monotonic())):
-            raise OutcomeUnknown(
-                "an earlier request for this lock is still running and may yet take effect; the new request "
-                "timed out waiting for it, and was not sent"
-            )
+            raise OutcomeUnknown(STILL_RUNNING)
         try:
             return request.parse(self._run(start, until, waits))
         finally:
@@ -125,9 +122,8 @@ class QuorumLink:
         if len(connections.open) == nodes.size:
             return
         started = monotonic()
-        for number, node in enumerate(nodes.all):
-            if number not in connections.open and node.may_connect():
-                connections.connect(number, max(GRACE_S, until - started))
+        missing = [node for node in range(nodes.size) if node not in connections.open]
+        nodes.start_connecting(missing, connections.connect, until - started)
         while connections.connecting:
             stop = nodes.connect_until(len(connections.open), connections.connecting, started, until)
             left_s = stop - monotonic()
@@ -139,19 +135,17 @@ class QuorumLink:
         deadline ``until`` has passed. Return each server's reply, or None for one that has not replied.
         """
         nodes = self._nodes
-        replies: list[Any] = [None if node in round.bodies else NOT_ASKED for node in range(nodes.size)]
+        received = RoundReplies(nodes, round, monotonic, until)
         for node, body in round.bodies.items():
-            replies[node] = connections.send(node, (body,)) if node in connections.open else nodes.all[node].error
-        until = min(until, monotonic() + round.within_s)
-        while not round.enough(replies):
-            left_s = until - monotonic()
-            if left_s <= 0:
-                break
+            error = connections.send(node, (body,)) if node in connections.open else nodes.all[node].error
+            if error is not None:
+                received.add(node, error)
+        while not received.is_enough and (left_s := received.until - monotonic()) > 0:
             for node, index, reply in connections.receive(left_s):
-                if index != PROGRESS and replies[node] is None:
-                    replies[node] = nodes.parse(reply)
+                if index != PROGRESS:
+                    received.add(node, reply)
         connections.end_round()
-        return replies
+        return received.replies
 
     # The following methods subscribe to notifications about locks.
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import random
 import warnings
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, TypeVar, cast
 
 from ...clock import monotonic
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from ...messages import get_logger
-from ...model import CellReply
+from ...model import NEVER_S, CellReply
 from ..redis.nodes.group import NodeGroup, ServerIdentity
 from ..redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, reply_or_error
 from ..redis.scripts import Script
 from ..redis.target import RedisTarget, target_at
 from . import readmission, scripts
-from .rounds import SITTING_OUT, Operation, majority, run_on_majority
+from .rounds import SITTING_OUT, Operation, QuorumRound, count_answers, majority, run_on_majority
 
 T = TypeVar("T")
 
@@ -40,6 +40,11 @@ they have lost their data.
 """
 
 NOT_ASKED = Unavailable("this Redis server was skipped: the request was meant only for other servers")
+
+STILL_RUNNING = (
+    "an earlier request for this lock is still running and may yet take effect; the new request timed out waiting for "
+    "it, and was not sent"
+)
 
 _TWO = bulk("2")
 NODE_KEYS = bulk(f"{CHANNELS}quorum:node") + bulk(f"{CHANNELS}quorum:numbers")
@@ -204,6 +209,17 @@ class QuorumNodes(NodeGroup[int]):
     def timed_out(self, node: int, error: HoldfastError) -> None:
         self.all[node].failed(error)
 
+    def late_reply(self, reply: Any) -> None:
+        # A node that is always slower than the majority would otherwise never be readmitted.
+        if reply == SITTING_OUT:
+            self.any_sits_out = True
+
+    def start_connecting(self, missing: Iterable[int], connect: Callable[[int, float], object], left_s: float) -> None:
+        """Call ``connect`` with each of the nodes ``missing`` whose pause after a failure is over, and a timeout."""
+        for node in missing:
+            if self.all[node].may_connect():
+                connect(node, max(GRACE_S, left_s))
+
     def connect_until(self, connected: int, connecting: Collection[int], started: float, until: float) -> float:
         """Return the time at which a request should stop waiting for more Redis servers to connect.
 
@@ -279,6 +295,32 @@ class QuorumNodes(NodeGroup[int]):
         if ttl_ms > self.announced_ms:
             yield from run_on_majority("enter", self.size, node_call(scripts.ANNOUNCE, bulk(repr(ttl_ms))))
             self.announced_ms = max(self.announced_ms, ttl_ms)
+
+
+class RoundReplies:
+    """The replies to one round so far, and the time ``until`` which the others are awaited."""
+
+    __slots__ = ("_nodes", "_now", "_round", "is_enough", "replies", "until")
+
+    def __init__(self, nodes: QuorumNodes, round: QuorumRound, now: Callable[[], float], until: float) -> None:
+        self.replies: list[Any] = [None if node in round.bodies else NOT_ASKED for node in range(nodes.size)]
+        self.until = until
+        self._nodes, self._round, self._now = nodes, round, now
+        self._judge()
+
+    def add(self, node: int, reply: Any) -> None:
+        """Take a node's reply, or the exception that stands for it."""
+        if self.replies[node] is None:
+            self.replies[node] = self._nodes.parse(reply)
+            self._judge()
+
+    def _judge(self) -> None:
+        round = self._round
+        self.is_enough = round.enough(self.replies)
+        if round.within_s < NEVER_S:
+            not_asked = self._nodes.size - len(round.bodies)
+            if count_answers(self.replies) + not_asked >= self._nodes.majority:
+                self.until = min(self.until, self._now() + round.within_s)
 
 
 def node_call(script: Script, *args: bytes) -> ScriptCall:

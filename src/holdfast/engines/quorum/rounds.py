@@ -37,7 +37,8 @@ class QuorumRound(NamedTuple):
     """Requests that are sent to several Redis servers at the same time."""
 
     # `bodies` maps the index of each server to the request to send to it. `enough` is called with the replies received
-    # so far, and returns True to stop waiting for more. `within_s` is the longest time to wait, in seconds.
+    # so far, and returns True to stop waiting for more. `within_s` is how long to wait for the last minority of the
+    # servers. It counts from when the others have replied, so that it holds on a network of any latency.
 
     bodies: Mapping[int, Any]
     enough: Callable[[Replies], bool]

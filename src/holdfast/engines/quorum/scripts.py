@@ -48,7 +48,8 @@ local floor = tonumber(node[2])
 """
 
 _COMMON = r"""
-local NEXT, TURN_MS = '\0next', 50
+local NEXT = '\0next'
+local TURN_MS = 50
 local notes = {}
 
 local function publish(reply)

@@ -33,7 +33,6 @@ from .models import (
     freeze,
 )
 from .order_search import MOST_STEPS, GaveUp, Stuck, search
-from .stepwise import without_explained_refusals
 from .verdict import Verdict
 
 MODELS: tuple[Callable[[], Model], ...] = (CellModel, RegisterModel, FencedRegisterModel)
@@ -47,15 +46,11 @@ def check(events: Iterable[Event], most_steps: int = MOST_STEPS) -> Verdict:
     more than ``most_steps`` steps, it gives up and reports the key as undecided.
     """
     verdict = Verdict("linearizable")
-    events = list(events)
-    stepwise = bool(events) and events[0].get("stepwise", False)
     for key, operations in by_key(events).items():
         ops = {operation.op for operation in operations}
         model = next((model for make in MODELS if ops <= (model := make()).ops), None)
         if model is None:
             continue
-        if stepwise and type(model) is CellModel:
-            operations = without_explained_refusals(operations)
         try:
             stuck = search(model, operations, most_steps)
         except GaveUp:

@@ -166,7 +166,6 @@ def _start(plan: StormPlan, target: StormTarget, kinds: Sequence[type[Workload]]
         "capacity": {key: capacity for kind in kinds for key, capacity in kind.capacities.items()} or 1,
         "progress_s": WAIT_S + 2 * target.expiry_s,
         **bounds(target, kinds),
-        "stepwise": "+quorum" in target.url,
     }
 
 

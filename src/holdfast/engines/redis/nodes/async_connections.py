@@ -20,13 +20,19 @@ class AsyncNodeConnection(Generic[K]):
     """A connection to one of several Redis servers, shared by all tasks of an event loop."""
 
     def __init__(
-        self, group: NodeGroup[K], node: K, generation: int, connection: SharedRedisConnection, identity: ServerIdentity
+        self,
+        group: NodeGroup[K],
+        node: K,
+        generation: int,
+        connection: SharedRedisConnection,
+        identity: ServerIdentity,
+        now: Callable[[], float],
     ) -> None:
         self.generation, self.identity = generation, identity
         self.connection = connection
         self._group, self._node = group, node
         self._packer = RequestPacker(list(group.script_suffix(identity)))
-        self._loop = asyncio.get_running_loop()
+        self._now = now
         self._owed = 0  # the number of requests sent on this connection that have not been answered yet
         # The time at which the connection last went from idle to awaiting a reply. It is used to measure how long
         # the server has been silent.
@@ -37,7 +43,7 @@ class AsyncNodeConnection(Generic[K]):
         """Send a request, and call ``on_reply`` with the reply or an exception."""
         # `is_awaited` returns whether the caller still waits for the reply.
         if self._owed == 0:
-            self._sent_at = self._loop.time()
+            self._sent_at = self._now()
         elif self.silent_s() > SILENT_S:
             error = Unavailable(f"Redis at {self.connection.where} has not replied for {SILENT_S} s")
             self._group.timed_out(self._node, error)
@@ -76,7 +82,7 @@ class AsyncNodeConnection(Generic[K]):
 
     def silent_s(self) -> float:
         """Return for how many seconds the server has been silent although a reply is due."""
-        return self._loop.time() - max(self._sent_at, self.connection.received_at) if self._owed else 0.0
+        return self._now() - max(self._sent_at, self.connection.received_at) if self._owed else 0.0
 
     def has_progressed(self) -> bool:
         """Return whether any data was sent or received since the last call of this method."""
@@ -133,17 +139,22 @@ class AsyncNodeConnections(Generic[K]):
 
     async def _connected(self, node: K, timeout_s: float) -> AsyncNodeConnection[K]:
         generation, target = self._group.generations[node], self._group.targets[node]
-        until = asyncio.get_running_loop().time() + timeout_s
+        now = asyncio.get_running_loop().time
+        until = now() + timeout_s
         connection = await open_connection(target, timeout_s)
         try:
             payload, count = greeting(self._group)
-            left_s = max(0.01, until - asyncio.get_running_loop().time())
+            left_s = max(0.01, until - now())
             identity = identify(await connection.exchange(payload, count, left_s), target.where, self._group.kind)
             self._group.connected(node, identity)
-            return AsyncNodeConnection(self._group, node, generation, connection, identity)
+            return AsyncNodeConnection(self._group, node, generation, connection, identity, now)
         except BaseException:
             connection.close()
             raise
+
+    async def wait_connected(self, timeout_s: float) -> None:
+        """Wait until one of the attempts to connect has ended, or for ``timeout_s``."""
+        await asyncio.wait(self.connecting.values(), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
     def raise_refusal(self) -> None:
         """Raise an exception if a background task found a configuration error while connecting to a Redis server. Each

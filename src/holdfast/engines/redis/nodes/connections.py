@@ -137,6 +137,8 @@ class NodeConnection(RedisConnection, Generic[K]):
                         continue
                     if request_round == round:
                         replies.append((self._node, index, reply))
+                    else:
+                        self._group.late_reply(reply)
                 if len(data) < 65536 and not getattr(self.sock, "pending", int)():
                     return replies
                 if wait_s > 0:

@@ -112,6 +112,9 @@ class NodeGroup(Generic[K]):
         the requests that got no reply.
         """
 
+    def late_reply(self, reply: Any) -> None:
+        """Called with a reply that nobody waits for any more."""
+
     def error_reply(self, node: K, generation: int, text: str) -> None:
         """Handle the error reply ``text`` from the Redis server ``node``. If the server is no longer a
         primary, force a reconnect.

@@ -1,4 +1,4 @@
-"""The checkers know that opening a cell on a quorum excludes other writers before the opening is complete."""
+"""A cell may refuse a writer only because of an opening that has taken effect, on every engine."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from histories import story
 
 from holdfast.lab.checkers import linearizable
 
-CAUSED = {
+IMPOSSIBLE = {
     "a put is refused while the next opening is under way, and a newer one comes before that stands": """
         1 a call open c 1 token=1
         2 a done 1 value=null version=1
@@ -25,8 +25,6 @@ CAUSED = {
         5 a refused 3
         6 d call read c 4
         7 d done 4 value=null version=1""",
-}
-UNCAUSED = {
     "a put is refused though nobody else has opened": """
         1 a call open c 1 token=1
         2 a done 1 value=null version=1
@@ -53,12 +51,12 @@ UNCAUSED = {
 }
 
 
-@pytest.mark.parametrize("name", CAUSED)
-def test_a_refusal_with_an_opening_under_way_as_its_cause_needs_no_more_of_a_quorum(name: str) -> None:
-    assert linearizable.check(story(CAUSED[name], stepwise=True)).ok
-    assert not linearizable.check(story(CAUSED[name])).ok
+@pytest.mark.parametrize("name", IMPOSSIBLE)
+def test_a_refusal_without_such_an_opening_is_a_violation(name: str) -> None:
+    assert not linearizable.check(story(IMPOSSIBLE[name])).ok
 
 
-@pytest.mark.parametrize("name", UNCAUSED)
-def test_any_other_refusal_is_told_all_the_same(name: str) -> None:
-    assert not linearizable.check(story(UNCAUSED[name], stepwise=True)).ok
+def test_a_history_with_the_field_stepwise_is_read_and_checked_like_any_other() -> None:
+    text = IMPOSSIBLE["who opened died before it stood"]
+    assert not linearizable.check(story(text, stepwise=True)).ok
+    assert linearizable.check(story(text.replace("4 value=null version=1", "4 value=null version=2"), stepwise=True)).ok

@@ -1,0 +1,150 @@
+"""How concurrent tasks run operations on the nodes of a quorum, over one connection to each node.
+
+Time, waiting and connections are parameters. `async_links` passes those of asyncio, and the simulator its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from ...contract import Request
+from ...errors import HoldfastError, Misuse, OutcomeUnknown
+from ..common.operations import run_async
+from ..redis.nodes.async_connections import AsyncNodeConnection
+from .nodes import STILL_RUNNING, QuorumNodes, RoundReplies
+from .rounds import Operation, QuorumRound
+
+T = TypeVar("T")
+
+
+class Wakeup(Protocol):
+    """What one task waits for, once."""
+
+    def wake(self) -> None: ...
+
+    async def wait(self, until: float) -> None:
+        """Return once `wake` has been called, or at the time ``until``."""
+
+
+class Tasks(Protocol):
+    """The clock and the scheduler of the tasks."""
+
+    def now(self) -> float: ...
+
+    def wakeup(self) -> Wakeup: ...
+
+    def gather(self, coroutines: Sequence[Coroutine[Any, Any, T]]) -> Awaitable[list[T]]:
+        """Run the coroutines at the same time, and return their results."""
+        ...
+
+
+class Connections(Protocol):
+    """The connections to the nodes. `AsyncNodeConnections` says what the methods do."""
+
+    @property
+    def connecting(self) -> Collection[int]: ...
+
+    def get(self, node: int) -> AsyncNodeConnection[int] | None: ...
+
+    def connect(self, node: int, timeout_s: float) -> object: ...
+
+    async def wait_connected(self, timeout_s: float) -> None: ...
+
+    def raise_refusal(self) -> None: ...
+
+
+class AsyncQuorumCalls:
+    """The part of a link that runs requests."""
+
+    def __init__(self, nodes: QuorumNodes, connections: Connections, tasks: Tasks) -> None:
+        self.closed = False
+        self._nodes, self._connections, self._tasks = nodes, connections, tasks
+        self._claims: dict[str, list[Wakeup]] = {}  # the claims with a running operation, and the tasks that are next
+
+    async def call(self, request: Request[T], timeout_s: float) -> T:
+        return await self._call(request, self._tasks.now() + timeout_s)
+
+    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        until = self._tasks.now() + timeout_s
+        return await self._tasks.gather([self._attempt(request, until) for request in requests])
+
+    async def _attempt(self, request: Request[T], until: float) -> T | Exception:
+        try:
+            return await self._call(request, until)
+        except HoldfastError as error:
+            return error
+
+    async def _call(self, request: Request[T], until: float) -> T:
+        start, claim_id = request.body.start, request.body.claim_id
+        if not claim_id:
+            return request.parse(await self._run(start, until))
+        while claim_id in self._claims:
+            if self._tasks.now() >= until:
+                raise OutcomeUnknown(STILL_RUNNING)
+            wakeup = self._tasks.wakeup()
+            self._claims[claim_id].append(wakeup)
+            await wakeup.wait(until)
+        self._claims[claim_id] = []
+        try:
+            return request.parse(await self._run(start, until))
+        finally:
+            for wakeup in self._claims.pop(claim_id):
+                wakeup.wake()
+
+    async def _run(self, start: Callable[[QuorumNodes], Operation[T]], until: float) -> T:
+        await self._connect(until)
+        operation = self._nodes.with_readmission(start, lambda: self._tasks.now() >= until)
+        outcome = await run_async(operation, lambda round: self._exchange(round, until))
+        self._nodes.has_served = True
+        return outcome
+
+    async def _connect(self, until: float) -> None:
+        """Connect to the nodes that are not connected. Wait for a majority, and briefly for the others."""
+        if self.closed:
+            raise Misuse("this client is closed")
+        nodes, connections = self._nodes, self._connections
+        missing = [node for node in range(nodes.size) if connections.get(node) is None]
+        if not missing:
+            return
+        started = self._tasks.now()
+        nodes.start_connecting(missing, connections.connect, until - started)
+        while connections.connecting:
+            connected = sum(connections.get(node) is not None for node in range(nodes.size))
+            left_s = nodes.connect_until(connected, connections.connecting, started, until) - self._tasks.now()
+            if left_s <= 0:
+                break
+            await connections.wait_connected(left_s)
+            connections.raise_refusal()
+        connections.raise_refusal()
+
+    async def _exchange(self, round: QuorumRound, until: float) -> list[Any]:
+        """Send the requests of a round. Return each node's reply, or None if it has not come in time."""
+        tasks = self._tasks
+        received, wakeup, is_over = RoundReplies(self._nodes, round, tasks.now, until), tasks.wakeup(), False
+
+        def receive(node: int, reply: Any) -> None:
+            if is_over:
+                self._nodes.late_reply(reply)
+                return
+            before = received.until
+            received.add(node, reply)
+            if received.is_enough or received.until < before:
+                wakeup.wake()
+
+        def is_awaited() -> bool:
+            return not is_over
+
+        for node, body in round.bodies.items():
+            if (connection := self._connections.get(node)) is None:
+                received.add(node, self._nodes.all[node].error)
+            else:
+                connection.send(body, partial(receive, node), is_awaited)
+        try:
+            while not received.is_enough and tasks.now() < received.until:
+                wakeup = tasks.wakeup()
+                await wakeup.wait(received.until)
+        finally:
+            is_over = True
+        return received.replies
