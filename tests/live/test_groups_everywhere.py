@@ -104,11 +104,12 @@ def test_a_watch_sees_the_last_state_after_the_server_was_restarted_without_its_
     server, seen = LiveRedis(tmp_path), list[list[bytes]]()
     with holdfast.connect(server.url, patience_s=2) as watching, holdfast.connect(server.url) as hf:
         before = hf.group("g").join(b"before", TTL_S)
+        expected = {b"before", b"after", b"last"}
 
         def watch() -> None:
             for members in watching.group("g").watch():
                 seen.append([member.payload for member in members])
-                if seen[-1] == [b"after", b"last"]:
+                if set(seen[-1]) == expected:
                     return
 
         watcher = threading.Thread(target=watch)
@@ -122,9 +123,10 @@ def test_a_watch_sees_the_last_state_after_the_server_was_restarted_without_its_
             after: Any = hf.group("g").join(b"after", TTL_S)
             last = hf.group("g").join(b"last", TTL_S)
             watcher.join(50)
-            assert (seen[0], seen[-1]) == ([b"before"], [b"after", b"last"])
-            eventually(lambda: [member.payload for member in health.alive()] == [b"after", b"last"], 40)
-        assert before.wait_lost(40)
+            assert (seen[0], set(seen[-1])) == ([b"before"], expected)
+            eventually(lambda: {member.payload for member in health.alive()} == expected, 40)
+        eventually(lambda: before.is_held)
+        before.release()
         after.release()
         last.release()
     server.close()

@@ -38,16 +38,22 @@ async def told(stream: Any) -> tuple[str, bytes]:
 
 
 def cut_off(hf: Any) -> None:
-    """This client renews nothing any more, as one whose process was stopped."""
+    """This client renews and joins nothing any more, as one whose process was stopped."""
 
     async def fail(requests: Any, timeout_s: float) -> list[Exception]:
         return [Unavailable("cut off")] * len(requests)
 
-    hf.session.runtime.call_many = fail
+    async def fail_one(request: Any, timeout_s: float) -> None:
+        raise Unavailable("cut off")
+
+    runtime = hf.session.runtime
+    runtime.working_call, runtime.call, runtime.call_many = runtime.call, fail_one, fail
 
 
 def mend(hf: Any) -> None:
-    del hf.session.runtime.call_many
+    runtime = hf.session.runtime
+    runtime.call = runtime.working_call
+    del runtime.call_many
 
 
 def ask(hf: Any, request: Any) -> Any:
@@ -82,16 +88,16 @@ def test_each_member_comes_falls_silent_is_heard_of_again_and_goes(api: Api) -> 
     api.run(scenario)
 
 
-def test_of_an_evicted_member_it_is_said_that_it_left_and_of_the_next_that_it_joined(api: Api) -> None:
+def test_an_evicted_member_is_said_to_have_left_and_to_have_joined_again(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         member = await go(hf.other().group("g").join(b"m"))
         events = hf.group("g").events()
         assert (await following(events)).kind == "JOINED"
+        token = member.token
         member.lose()
-        assert (await following(events)).kind == "LEFT"
-        kept = await go(hf.other().group("g").join(b"m"))
-        again = await following(events)
-        assert (again.kind, again.member.token) == ("JOINED", kept.token)
+        seen = {event.kind: event.member.token for event in (await following(events), await following(events))}
+        assert seen == {"LEFT": token, "JOINED": member.token}
+        assert member.token > token
 
     api.run(scenario)
 
@@ -333,7 +339,9 @@ def test_who_watches_is_told_when_its_client_is_closed() -> None:
 
 def test_a_watch_goes_on_when_the_engine_is_back_and_when_it_forgot_everything(api: Api) -> None:
     async def scenario(hf: Any) -> None:
-        lost = await go(hf.other().group("g").join(b"before"))
+        stopped = hf.other()
+        lost = await go(stopped.group("g").join(b"before"))
+        cut_off(stopped)
         watch = hf.group("g").watch()
         assert [member.payload for member in await following(watch)] == [b"before"]
         hf.engine.unavailable(times=40)

@@ -18,7 +18,7 @@ from scripted import Runtime
 import holdfast
 from holdfast import Misuse, Unsupported, aio
 from holdfast.contract import BlockingLink, Request
-from holdfast.core.claim_state import trusted_s
+from holdfast.core.claim_state import REFUTED, trusted_s
 from holdfast.core.locks import lease
 from holdfast.core.locks.options import LockSpec
 from holdfast.engines.memory import MemoryEngine, MemoryLink
@@ -120,7 +120,9 @@ class Helped:
     def take(self, until: float = NEVER_S) -> TableLease:
         number = next(self._numbers)
         one = kept(number, self.time + trusted_s(TTL_S), until, name=str(number))
-        assert self.link.call(self.engine.enter(one.turnstile, one.claim, True), 1.0).state is State.ADMITTED
+        status = self.link.call(self.engine.enter(one.turnstile, one.claim, True), 1.0)
+        assert status.state is State.ADMITTED
+        one = one._replace(token=status.token)
         self.table.write(number - 1, one)
         self.beat()
         return one
@@ -219,6 +221,19 @@ def test_a_renewal_that_fails_is_tried_again_until_the_lease_is_over(helped: Hel
     assert helped.stands(again)
 
 
+@pytest.mark.parametrize("capacity", [1, 2], ids=["it waits", "it has another token"])
+def test_it_reports_a_lease_that_the_engine_does_not_confirm_and_renews_it_no_more(
+    helped: Helped, capacity: int
+) -> None:
+    one = helped.take()
+    helped.engine.queues.clear()  # as after a failover
+    for claim in (Claim("other", 1, 100.0), one.claim):
+        helped.link.call(helped.engine.enter(Turnstile("lock", "1", capacity), claim, False), 1.0)
+    helped.pass_time(2 * TTL_S)
+    assert helped.table.renewed_until(0, one.number) == REFUTED
+    assert len(helped.asked) == 1
+
+
 def test_it_renews_in_place_where_no_more_threads_can_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
@@ -275,6 +290,16 @@ def test_no_lease_is_called_over_before_it_was_seen_what_the_helper_renewed() ->
     assert handle.state == "UNSURE", "its own renewal was tried"
     assert handle.is_held
     runtime.pass_time(5.0)
+    assert handle.state == "LOST"
+    runtime.close()
+
+
+def test_a_lease_that_the_helper_found_refuted_is_lost_before_its_deadline() -> None:
+    runtime = Runtime()
+    claim_state = lease.new_claim_state(runtime.session, LockSpec(LOCK, ttl_s=TTL_S))
+    handle = Lease(runtime.session, claim_state)
+    assert drive(lease.try_acquire(runtime.session, claim_state))
+    claim_state.helper_deadline = lambda: REFUTED
     assert handle.state == "LOST"
     runtime.close()
 

@@ -1,0 +1,148 @@
+"""A client ends a belief that its engine contradicts, and never hands out a lease that has ended."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from scripted import LOCK, Runtime, request_lost, says
+
+import holdfast.testing
+from holdfast.core.claim_state import ClaimState
+from holdfast.core.locks import lease
+from holdfast.core.locks.options import QUEUE, LockSpec
+from holdfast.errors import LeaseLost, Unavailable
+from holdfast.model import Claim, ClaimStatus, State
+from holdfast.runtimes.threads import drive
+from holdfast.sync import Lease
+
+
+@pytest.fixture
+def runtime() -> Iterator[Runtime]:
+    made = Runtime()
+    yield made
+    made.close()
+
+
+def held(runtime: Runtime) -> tuple[ClaimState, Lease]:
+    claim_state = lease.new_claim_state(runtime.session, LockSpec(LOCK))
+    handle = Lease(runtime.session, claim_state)
+    assert drive(lease.try_acquire(runtime.session, claim_state))
+    return claim_state, handle
+
+
+@pytest.mark.parametrize(("state", "later"), [(State.WAITING, 0), (State.ADMITTED, 1)], ids=["waits", "other token"])
+def test_a_holder_that_the_engine_contradicts_has_lost_and_leaves(runtime: Runtime, state: State, later: int) -> None:
+    claim_state, handle = held(runtime)
+    runtime.answers["renew"] = [says({claim_state.claim.id: ClaimStatus(state, claim_state.token + later)})]
+    runtime.renewer_at(5.1, 5.2, 5.3)
+    runtime.pass_time(6.0)
+    assert handle.state == "LOST"
+    assert not runtime.look().claims
+
+
+def test_a_lease_that_the_engine_contradicts_cannot_be_detached(runtime: Runtime) -> None:
+    claim_state, handle = held(runtime)
+    runtime.answers["renew"] = [says({claim_state.claim.id: ClaimStatus(State.WAITING, claim_state.token)})]
+    with pytest.raises(LeaseLost, match="did not confirm"):
+        handle.detach()
+
+
+def test_a_reply_from_before_the_admission_neither_ends_nor_extends_the_lease(runtime: Runtime) -> None:
+    claim_state, handle = held(runtime)
+    deadline = claim_state.deadline
+    runtime.session.renewer.handle_reply(claim_state, ClaimStatus(State.WAITING, claim_state.token), runtime.time - 1)
+    assert (handle.state, claim_state.deadline) == ("HELD", deadline)
+
+
+def test_an_acquisition_whose_question_was_lost_returns_a_lease_that_is_held(runtime: Runtime) -> None:
+    def lost_for_long(do: Any) -> Any:
+        runtime.pass_time(1.5)
+        do()  # the claim stays alive, as if the renewer had been answered
+        runtime.pass_time(1.0)
+        return request_lost(do)
+
+    runtime.ask(runtime.engine.enter(LOCK, Claim("other", 1, 0.5), False))
+    runtime.answers["renew"] = [lost_for_long]
+    claim_state = lease.new_claim_state(runtime.session, LockSpec(LOCK, ttl_s=2.0))
+    handle = Lease(runtime.session, claim_state)
+    drive(lease.acquire(runtime.session, claim_state, QUEUE, None))
+    assert handle.state == "HELD"
+
+
+def test_an_acquisition_fails_if_every_reply_takes_longer_than_the_lease(runtime: Runtime) -> None:
+    def slow(do: Any) -> Any:
+        runtime.pass_time(0.5)
+        reply = do()
+        runtime.pass_time(0.5)
+        return reply
+
+    runtime.answers = {"enter": [slow], "renew": [lambda do: slow(lambda: admitted)] * 20}
+    claim_state = lease.new_claim_state(runtime.session, LockSpec(LOCK, ttl_s=0.9))
+    admitted = {claim_state.claim.id: ClaimStatus(State.ADMITTED, 7)}
+    with pytest.raises(Unavailable, match="longer than the lease"):
+        drive(lease.acquire(runtime.session, claim_state, QUEUE, None))
+
+
+# -- leases that travel
+
+
+def test_the_time_in_transit_counts_against_max_hold_s() -> None:
+    with holdfast.testing.client() as hf:
+        text = hf.lock("x", ttl_s=10, max_hold_s=20).acquire().detach()
+        hf.clock.advance(8)
+        attached = hf.other().attach(text)
+        hf.clock.advance(11)
+        assert attached.is_held
+        hf.clock.advance(2)
+        assert attached.state == "LOST"
+        assert hf.lock("x").try_acquire() is not None
+
+
+def test_an_older_text_is_refused_while_the_lease_travels_on() -> None:
+    with holdfast.testing.client() as hf:
+        first = hf.lock("x").acquire().detach()
+        second = hf.other().attach(first).detach()
+        with pytest.raises(LeaseLost, match="attached before"):
+            hf.other().attach(first)
+        assert hf.other().attach(second).is_held
+
+
+def test_releasing_what_was_detached_does_not_end_the_lease_that_the_same_client_attached() -> None:
+    with holdfast.testing.client() as hf:
+        with hf.lock("x").acquire() as detached:
+            attached = hf.attach(detached.detach())
+        hf.clock.advance(60)
+        assert attached.is_held
+        assert hf.other().lock("x").try_acquire() is None
+
+
+@pytest.mark.parametrize("renews", [True, False])
+def test_a_text_has_the_ten_fields_of_earlier_releases_and_theirs_is_attached(renews: bool) -> None:
+    with holdfast.testing.client() as hf:
+        *fields, last = json.loads(base64.urlsafe_b64decode(hf.lock("x", max_hold_s=99).acquire().detach()[4:]))
+        assert (len(fields), bool(last)) == (9, True)
+        attached = hf.other().attach("hf1." + base64.urlsafe_b64encode(json.dumps([*fields, renews]).encode()).decode())
+        hf.clock.advance(60)
+        assert attached.is_held
+
+
+# -- members
+
+
+def test_a_member_that_is_released_during_an_outage_does_not_come_back() -> None:
+    with holdfast.testing.client() as hf:
+        leaves, stays = hf.group("g").join(b"leaves"), hf.group("g").join(b"stays")
+        told: list[str] = []
+        stays.on_lost(lambda: told.append("lost"))
+        with hf.engine.unavailable():
+            hf.clock.advance(40)
+            assert (stays.state, told) == ("LOST", ["lost"])
+            with pytest.raises(LeaseLost):
+                leaves.release()
+        hf.clock.advance(10)
+        assert [member.payload for member in hf.group("g").members()] == [b"stays"]
+        assert stays.state == "HELD"
