@@ -89,13 +89,19 @@ async def wait_for_all(url: str, count: int, waiting: Callable[[], None]) -> Non
         for start in range(0, count, 250):
             held += await asyncio.gather(*(other.lock(name).acquire() for name in names[start : start + 250]))
         waits = [asyncio.create_task(client.lock(name).acquire(timeout_s=50)) for name in names]
-        claim_states = client.session.claim_states
-        await comes_true(lambda: sum(claim_state.token > 0 for claim_state in claim_states.values()) == count)
-        waiting()
-        for start in range(0, count, 250):
-            await asyncio.gather(*(lease.release() for lease in held[start : start + 250]))
-        leases = await asyncio.gather(*waits)
-        assert len({lease.name for lease in leases if lease.is_held}) == count
+        try:
+            claim_states = client.session.claim_states
+            await comes_true(lambda: sum(claim_state.token > 0 for claim_state in claim_states.values()) == count)
+            waiting()
+            for start in range(0, count, 250):
+                await asyncio.gather(*(lease.release() for lease in held[start : start + 250]))
+            leases = await asyncio.gather(*waits)
+            assert len({lease.name for lease in leases if lease.is_held}) == count
+        finally:
+            # After a failure, thousands of unread errors would be logged in a later test, and make it fail too.
+            for wait in waits:
+                wait.cancel()
+            await asyncio.gather(*waits, return_exceptions=True)
 
 
 @pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="needs Linux's /proc")
@@ -185,7 +191,9 @@ def test_five_hundred_threads_take_turns_for_a_bounded_number_of_connections(pla
         with paused(place.server):
             end = in_threads(500, work)
             eventually(lambda: len(asked) > 500)
-            for _ in range(100):
+            until, is_over = time.monotonic() + 1.0, False
+            while not is_over:
+                is_over = time.monotonic() >= until
                 most = max(most, connections(place.server))
                 time.sleep(0.01)
         end()

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from client_control import set_patience
 from observer import Observer
 from zookeeper_live import LONG, SHORT, Waiter, session_of
 
@@ -54,8 +55,9 @@ def test_without_a_quorum_the_lease_ends_on_time_and_with_one_again_nothing_of_i
 ) -> None:
     url = f"{zookeeper_ensemble.url}?{SHORT}"
     steps: list[Event] = []
-    client = connect(url, patience_s=2.0, hooks=[steps.append])
+    client = connect(url, patience_s=30.0, hooks=[steps.append])
     lease = client.lock("x").acquire()
+    set_patience(client, 2.0)
     for server in zookeeper_ensemble.servers[:2]:
         server.kill()
     assert lease.wait_lost(60)
@@ -68,6 +70,7 @@ def test_without_a_quorum_the_lease_ends_on_time_and_with_one_again_nothing_of_i
     following = connect(url, patience_s=30.0).lock("x").acquire(timeout_s=40)
     assert following.token > lease.token
     following.release()
+    set_patience(client, 30.0)
     client.ping()
     eventually(lambda: not observer(url).claims("x"))
 
