@@ -27,7 +27,7 @@ from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE, call_store
 from holdfast.engines.document.names import key_of
-from holdfast.engines.document.steps import Pause, WriteTurn
+from holdfast.engines.document.steps import Pause, Wait
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.timing import StoreClock
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
@@ -97,13 +97,13 @@ class Machine:
         try:
             step = next(operation)
             while True:
-                if isinstance(step, WriteTurn):
-                    step = operation.send(None)
+                if isinstance(step, Wait):
+                    step = operation.send(False)
                 elif isinstance(step, Pause):
                     self.now += step.pause_s
                     step = operation.send(None)
                 else:
-                    step = operation.send(call_store(self.engine.store, step, 1.0))
+                    step = operation.send(call_store(self.engine.store, step))
         except StopIteration as end:
             return end.value
 

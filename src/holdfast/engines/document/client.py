@@ -19,6 +19,7 @@ from .news import News
 from .queue_cache import QueueCache
 from .steps import Steps
 from .store import Document
+from .write_turns import WriteTurns
 
 T = TypeVar("T")
 
@@ -49,6 +50,7 @@ class DocumentClient:
         self._namespace = namespace
         self._documents = Documents(environment, inbox)
         self._queues = QueueCache(environment.clock)
+        self.turns = WriteTurns(environment.clock)
         self.cells = Cells(self._documents, namespace, environment.clock)
 
     def change_queue(

@@ -22,7 +22,7 @@ from ...model import Signal
 from .bells import ring
 from .contents import RECENT, Format, Known, from_text, to_text
 from .first_use import check_store
-from .steps import Call, Pause, Steps
+from .steps import LEAST_CALL_S, Call, Pause, Steps
 from .store import Document, Throttled
 from .timing import ObservedTime, StoreClock, Timing
 
@@ -111,7 +111,7 @@ class Documents:
         """
         while True:
             began = self._clock()
-            reply = yield Call(method, args)
+            reply = yield Call(method, args, max(LEAST_CALL_S, until - began))
             if isinstance(reply, Throttled):
                 pause_s = reply.pause_s * (1 + self._random() / 2)
                 if self._clock() + pause_s >= until:
@@ -123,6 +123,9 @@ class Documents:
                 if method == "read":
                     self.request_s += (self._clock() - began - self.request_s) / 8
                 return reply
+
+    def _pause(self, pause_s: float, until: float) -> Pause:
+        return Pause(max(0.0, min(pause_s, until - self._clock())))
 
     def prepare(self, until: float) -> Steps[None]:
         """Get ready to send a request to the document store. ``until`` is the deadline.
@@ -173,7 +176,7 @@ class Documents:
         if every_s := self._environment.write_every_s:
             early_s = self._written_at.get(key, -every_s) + every_s - self._clock()
             if early_s > 0:
-                yield Pause(early_s)
+                yield self._pause(early_s, until)
             if len(self._written_at) >= WRITE_TIMES_KEPT:
                 self._written_at.clear()
             self._written_at[key] = self._clock()
@@ -230,7 +233,7 @@ class Documents:
                 conflicts = len(attempts) - URGENT_ATTEMPTS * is_urgent
                 if conflicts > 0:
                     longest_s = self.request_s * 2 ** min(conflicts, 10)
-                    yield Pause(min(MOST_PAUSE_S, longest_s) * self._random())
+                    yield self._pause(min(MOST_PAUSE_S, longest_s) * self._random(), until)
             elif is_newest:
                 return outcome.reply
             before = known

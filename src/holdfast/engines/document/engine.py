@@ -33,7 +33,7 @@ from .client import DocumentClient
 from .contents import CellState
 from .documents import Outcome
 from .links import AsyncDocumentLink, DocumentLink
-from .steps import Steps, WriteTurn
+from .steps import Steps
 from .store import DocumentStore
 
 T = TypeVar("T")
@@ -91,8 +91,7 @@ class DocumentEngine:
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
-            yield WriteTurn(turnstile.address, is_urgent=False)
-            status = yield from client.change_queue(
+            update = client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),
                 until,
@@ -102,7 +101,7 @@ class DocumentEngine:
                 # first saw the lease. Later calls on this machine count the TTL from there.
                 marks=nowait,
             )
-            return status
+            return client.turns.in_turn(turnstile.address, update, until, is_urgent=False)
 
         return _request("enter", body)
 
@@ -118,8 +117,8 @@ class DocumentEngine:
         def body(client: DocumentClient, until: float) -> Steps[bool]:
             client.news.remove(turnstile, claim_id)
             try:
-                yield WriteTurn(turnstile.address, is_urgent=True)
-                return (yield from client.change_queue(turnstile, leave, until, is_urgent=True))
+                update = client.change_queue(turnstile, leave, until, is_urgent=True)
+                return (yield from client.turns.in_turn(turnstile.address, update, until, is_urgent=True))
             finally:
                 if client.news.line is not None:
                     client.news.line.leave(claim_id)
@@ -215,8 +214,8 @@ def _renew(turnstile: Turnstile, claims: Sequence[Claim]) -> Request[dict[str, C
         return {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
 
     def body(client: DocumentClient, until: float) -> Steps[dict[str, ClaimStatus]]:
-        yield WriteTurn(turnstile.address, is_urgent=True)
-        return (yield from client.change_queue(turnstile, renew, until, told=_same))
+        update = client.change_queue(turnstile, renew, until, told=_same)
+        return client.turns.in_turn(turnstile.address, update, until, is_urgent=True)
 
     return _request("renew", body)
 

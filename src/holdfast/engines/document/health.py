@@ -28,7 +28,7 @@ def _read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> E
     store = engine.store
 
     def call(method: str, *args: Any) -> Any:
-        return unwrap(call_store(store, Call(method, args), timeout_s))
+        return unwrap(call_store(store, Call(method, args, timeout_s)))
 
     trips_s = measure(lambda: call("read", LAYOUT_KEY), measure_s)
     clock: ClockOffset | None = None

@@ -1,7 +1,7 @@
 """Defines the instructions that a lock operation can yield to the code that runs it.
 
 Each operation is a generator that does no I/O itself. It yields an instruction to call the database, to sleep, or to
-wait until the same client's other writes to a lock are done.
+wait for another operation of the same client.
 """
 
 from __future__ import annotations
@@ -11,35 +11,56 @@ from typing import Any, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
+LEAST_CALL_S = 0.001
+
 
 class Call(NamedTuple):
-    """A description of one call to a document store: the name of the method, and its arguments."""
+    """One call to a document store: the name of the method, its arguments and its timeout.
+
+    The reply is the method's result, or the exception that it raised.
+    """
 
     method: str
     args: tuple[Any, ...]
+    timeout_s: float
 
 
 class Pause(NamedTuple):
-    """A request to sleep for ``pause_s`` seconds. Generators that do no I/O themselves yield it, and
-    their caller does the sleeping.
-    """
+    """A request to sleep for ``pause_s`` seconds."""
 
     pause_s: float
 
 
-class WriteTurn(NamedTuple):
-    """A request to take an in-process mutex before updating the database record of the lock named ``address``.
+class Alarm:
+    """Ends one `Wait`. Any thread may ring it, also before the wait has begun."""
 
-    An operation such as acquiring the lock yields this request, and then holds the mutex until it finishes.
-    So one client's threads or tasks write one at a time. That only saves compare-and-swap retries, and is
-    not needed for correctness.
+    def __init__(self) -> None:
+        self._has_rung = False
+        self._wake: Callable[[], object] | None = None
+
+    def ring(self) -> None:
+        self._has_rung = True
+        if self._wake is not None:
+            self._wake()
+
+    def on_ring(self, wake: Callable[[], object]) -> None:
+        """Have ``wake`` called when the alarm rings, or now if it has rung. It may be called more than once."""
+        self._wake = wake
+        if self._has_rung:
+            wake()
+
+
+class Wait(NamedTuple):
+    """A request to sleep until ``alarm`` rings, but at most for ``timeout_s`` seconds, which may be infinite.
+
+    The reply is False if the caller must not wait: a signal handler would wait for the operation that it interrupted.
     """
 
-    address: str
-    is_urgent: bool
+    alarm: Alarm
+    timeout_s: float
 
 
-Step = Call | Pause | WriteTurn
+Step = Call | Pause | Wait
 
 Steps = Generator[Step, Any, T]
 """A database operation, written as a generator. It yields instructions such as "call the database" or "sleep", receives

@@ -1,4 +1,4 @@
-"""Makes the threads of one client take turns when they update a lock's queue.
+"""Makes the threads and tasks of one client take turns when they update a lock's queue.
 
 A queue is updated by compare-and-swap, so only one of several concurrent writes succeeds. If n threads all try at once,
 they need about n² requests. If they take turns, they need n.
@@ -8,87 +8,89 @@ Taking turns only saves requests. Compare-and-swap keeps the queue correct eithe
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import weakref
-from collections.abc import Generator
+from collections.abc import Callable
+from typing import TypeVar
 
-from ...clock import monotonic
 from ...errors import Unavailable
+from .steps import Alarm, Steps, Wait
+
+T = TypeVar("T")
 
 STUCK_S = 1.0
-"""Threads take turns to update a lock's queue. If one thread takes longer than this many seconds, its database
-connection may be dead. The other threads then stop waiting for it.
-"""
-
-CHECK_S = 0.1
-"""How often a thread that waits to update a lock's queue checks on the thread that is updating it,
-as an interval in seconds.
-
-If that update has taken longer than `STUCK_S`, the waiting thread goes ahead anyway.
-"""
+"""If one update takes longer than this many seconds, its connection may be dead. The others then stop waiting."""
 
 
-class _Turn:
-    """An in-process mutex that lets only one thread at a time update the stored queue of a distributed lock."""
+class _Update:
+    """An update that has its turn or waits for it."""
 
-    def __init__(self) -> None:
-        self.lock = threading.Lock()
-        self.gate = threading.Lock()
-        """An extra mutex that gives urgent updates priority.
+    def __init__(self, is_urgent: bool) -> None:
+        self.is_urgent = is_urgent
+        self.alarm = Alarm()
 
-        An urgent update takes only the main mutex, `lock`. A normal update must take this mutex first. So at most one
-        normal update at a time competes with the urgent ones.
-        """
-        self.thread = 0
-        self.since = monotonic()
+
+class _Turns:
+    """The updates of one queue. The first has had its turn since the time ``since``."""
+
+    def __init__(self, since: float) -> None:
+        self.updates: list[_Update] = []
+        self.since = since
 
 
 class WriteTurns:
-    """Lets only one thread of a client at a time update each lock's stored queue.
+    """Lets only one operation of a client at a time update each lock's stored queue."""
 
-    Queues are written by compare-and-swap. If several threads wrote at once, all but one would fail and have to retry.
-    """
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._mutex = threading.RLock()  # reentrant, because a signal handler may use a lock
+        self._queues: weakref.WeakValueDictionary[str, _Turns] = weakref.WeakValueDictionary()
 
-    def __init__(self) -> None:
-        self._turns: weakref.WeakValueDictionary[str, _Turn] = weakref.WeakValueDictionary()
+    def in_turn(self, address: str, operation: Steps[T], until: float, *, is_urgent: bool) -> Steps[T]:
+        """Run ``operation``, an update of the queue ``address`` with the deadline ``until``, when it has its turn.
 
-    @contextlib.contextmanager
-    def take(self, address: str, timeout_s: float, *, is_urgent: bool) -> Generator[None]:
-        """Return a context manager that lets one thread of this client at a time update a lock's database record.
-        ``address`` is the lock's name.
-
-        Entering it waits up to ``timeout_s`` seconds, and then raises `Unavailable`. Urgent callers go first.
+        Urgent updates go first. The wait takes at most half of the remaining time, to leave the rest for the write.
+        Then an urgent update goes ahead, and any other raises `Unavailable`.
         """
-        turn, until = self._turns.setdefault(address, _Turn()), monotonic() + timeout_s
-        with contextlib.ExitStack() as stack:
-            for lock in (turn.lock,) if is_urgent else (turn.gate, turn.lock):
-                if not _acquire(lock, turn, address, until):
-                    break
-                stack.callback(lock.release)
-            else:
-                turn.thread, turn.since = threading.get_ident(), monotonic()
-                stack.callback(setattr, turn, "thread", 0)
-            yield
+        now, update = self._clock(), _Update(is_urgent)
+        turns = self._queues.setdefault(address, _Turns(now))
+        try:
+            self._join(turns, update)
+            if not (yield from self._wait(turns, update, (now + until) / 2)) and not is_urgent:
+                raise Unavailable(
+                    f"timed out waiting to update the lock {address}: too many threads or tasks of this client are "
+                    "using that lock at once"
+                )
+            return (yield from operation)
+        finally:
+            self._leave(turns, update)
 
+    def _join(self, turns: _Turns, update: _Update) -> None:
+        with self._mutex:
+            updates = turns.updates
+            if not updates:
+                turns.since = self._clock()
+            place = len(updates)
+            if update.is_urgent:
+                place = next((at for at in range(1, place) if not updates[at].is_urgent), place)
+            updates.insert(place, update)
 
-def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Acquire the in-process mutex ``lock`` and return True. Raises `Unavailable` at the deadline ``until``.
+    def _wait(self, turns: _Turns, update: _Update, until: float) -> Steps[bool]:
+        """Wait until ``update`` may begin. Return False if the time ``until`` comes first."""
+        while turns.updates[0] is not update and (now := self._clock()) < turns.since + STUCK_S:
+            if now >= until:
+                return False
+            if not (yield Wait(update.alarm, min(until, turns.since + STUCK_S) - now)):
+                break
+        return True
 
-    Return False instead if a deadlock is likely: this thread already holds the mutex, or another has held
-    it for over `STUCK_S` seconds. ``turn`` records which thread holds it, and since when. ``address`` is
-    only for the error message.
-    """
-    if turn.thread == threading.get_ident():
-        # This thread already holds the mutex, so waiting would deadlock. That happens when a signal handler interrupts
-        # an update and starts another.
-        return False
-    while not lock.acquire(timeout=max(0.0, min(CHECK_S, until - monotonic()))):
-        if monotonic() - turn.since > STUCK_S:
-            return False
-        if monotonic() >= until:
-            raise Unavailable(
-                f"timed out waiting to update the lock {address}: too many threads of this client are using "
-                "that lock at once"
-            )
-    return True
+    def _leave(self, turns: _Turns, update: _Update) -> None:
+        with self._mutex:
+            updates = turns.updates
+            if update not in updates:
+                return
+            had_turn = updates[0] is update
+            updates.remove(update)
+            if had_turn and updates:
+                turns.since = self._clock()
+                updates[0].alarm.ring()

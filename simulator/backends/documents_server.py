@@ -1,0 +1,106 @@
+"""A simulated document store: the store in memory, behind a process that can stop, with a clock of its own."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from holdfast.engines.document.steps import Call
+from holdfast.engines.document.store import Document
+from holdfast.engines.document.stores.memory import MemoryStore
+from holdfast.errors import Unavailable
+
+from ..clocks import Clock
+from ..scheduler import Process, Scheduler
+
+Reply = Callable[[Any], None]
+
+BLOCKING = ("wait", "changes")
+"""The calls that the server answers when a document changes, or when their timeout is over.
+
+``changes`` stands for a store's watch. It takes the versions that the client knows, by key, and returns the documents
+that have other versions.
+"""
+
+
+class Features(NamedTuple):
+    """Which of the optional methods of `DocumentStore` the store has."""
+
+    tells_time: bool
+    waits: bool
+    watches: bool
+
+
+class DocumentServer:
+    """The server of a document store. Its documents survive a restart."""
+
+    def __init__(self, scheduler: Scheduler, clock: Clock, features: Features) -> None:
+        self.clock = clock
+        self.features = features
+        self.process: Process | None = Process()  # None while the server is stopped
+        self.store = MemoryStore()
+        self._scheduler = scheduler
+        self._ids = itertools.count()
+        self._renewed_at: dict[tuple[str, int, int], float] = {}
+        self._blocked: dict[Reply, Call] = {}
+
+    def new_id(self) -> str:
+        """Return an id for a write. Random ones would repeat, since some simulated processes have the same seed."""
+        return f"{next(self._ids):012x}"
+
+    def serve(self, request: tuple[Call, Reply]) -> None:
+        call, reply = request
+        if call.method == "time":
+            reply(self.clock.wall() if self.features.tells_time else None)
+        elif call.method in BLOCKING:
+            assert self.process is not None
+            self._blocked[reply] = call
+            self._scheduler.at(self._scheduler.now + call.timeout_s, self.process, self._answer, reply)
+            self._answer_changed()
+        else:
+            result = getattr(self.store, call.method)(*call.args, call.timeout_s)
+            reply(result)
+            if call.method == "write" and result and call.args[0].startswith("queue."):
+                for claim in json.loads(call.args[1]).get("claims", ()):
+                    self._renewed_at.setdefault(_renewal(claim), self.clock.now())
+            if call.method in ("write", "delete") and result:
+                self._answer_changed()
+
+    def remaining_s(self, claim: Mapping[str, Any]) -> float:
+        """Return how long a stored claim has left, counted from the write of its last renewal, whatever it says."""
+        return float(self._renewed_at[_renewal(claim)] + claim["ttl"] - self.clock.now())
+
+    def _changed(self, call: Call) -> dict[str, Document | None]:
+        versions = {call.args[0]: call.args[1]} if call.method == "wait" else call.args[0]
+        found = {key: self.store.read(key, 0.0) for key in versions}
+        return {key: one for key, one in found.items() if (one and one.version) != versions[key]}
+
+    def _answer_changed(self) -> None:
+        for reply in [reply for reply, call in self._blocked.items() if self._changed(call)]:
+            self._answer(reply)
+
+    def _answer(self, reply: Reply) -> None:
+        if (call := self._blocked.pop(reply, None)) is not None:
+            reply(self.store.read(call.args[0], 0.0) if call.method == "wait" else self._changed(call))
+
+    def cut_signals(self) -> None:
+        """Break the connections of all blocking calls."""
+        blocked, self._blocked = self._blocked, {}
+        for reply in blocked:
+            reply(Unavailable("connection reset"))
+
+    def stop(self) -> None:
+        if self.process is not None:
+            self._scheduler.kill(self.process)
+            self.process = None
+            self.cut_signals()
+
+    def start(self) -> None:
+        if self.process is None:
+            self.process = Process()
+
+
+def _renewal(claim: Mapping[str, Any]) -> tuple[str, int, int]:
+    return claim["id"], claim["token"], claim.get("renewals", 0)

@@ -1,0 +1,145 @@
+"""What a link to a document store does, as operations without I/O: the client's calls, and its background loops.
+
+The links for threads, for asyncio and in the simulator only carry out the steps that these operations yield.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import TypeVar
+
+from ...contract import Deliver, Request
+from ...errors import HoldfastError, Misuse
+from ...messages import get_logger
+from ...model import NEVER_S, Turnstile
+from .bells import signals_in
+from .client import DocumentClient
+from .documents import Environment
+from .names import inbox_key
+from .steps import Alarm, Call, Pause, Steps, Wait
+from .store import Document
+
+T = TypeVar("T")
+
+log = get_logger("holdfast.document")
+
+LOOK_S = 5.0
+"""The timeout, in seconds, for background requests to the database, such as polling a lock's queue."""
+
+WAIT_S = 30.0
+"""The timeout, in seconds, of one blocking database call that waits for notifications from other clients.
+The call is then repeated.
+"""
+
+CLOSE_S = 1.0
+"""The most seconds that a client spends, when it is closed, on deleting empty lock queues from the database."""
+
+
+class LinkOperations:
+    """The operations of one link.
+
+    ``unexpected`` is called with an error of background work that is no `HoldfastError`. If it returns, the work goes
+    on.
+    """
+
+    def __init__(
+        self, environment: Environment, namespace: str, inbox: str, unexpected: Callable[[Exception], None]
+    ) -> None:
+        self.client = DocumentClient(environment, namespace, inbox, self._nudge)
+        self.is_closed = False
+        self._environment = environment
+        self._clock = environment.clock
+        self._unexpected = unexpected
+        self._alarm = Alarm()
+        self._sleeps_until = NEVER_S
+
+    def call(self, request: Request[T], timeout_s: float) -> Steps[T]:
+        if self.is_closed:
+            raise Misuse("this client is closed")
+        client, until = self.client, self._clock() + timeout_s
+        reply: T = yield from request.body(client, until)
+        # A client that never waited has no background loop. Each release empties at most one queue, and deletes one.
+        if request.op == "leave" and client.news.deliver is None and client.next_cleanup_at() <= self._clock():
+            with contextlib.suppress(HoldfastError):
+                yield from client.clear_away(until)
+        return request.parse(reply)
+
+    def watch(self, turnstile: Turnstile, timeout_s: float) -> Steps[None]:
+        return self.client.watch(turnstile, self._clock() + timeout_s)
+
+    def listen(self, deliver: Deliver, resync: Callable[[], None]) -> list[Steps[None]]:
+        """Return the loops that find signals, which the link runs side by side. Later calls return none."""
+        if self.client.news.deliver is not None:
+            return []
+        self.client.news.deliver = deliver
+        return [self._poll(), self._hear(resync)] if self._environment.waits else [self._poll()]
+
+    def look(self, turnstile: Turnstile) -> Steps[None]:
+        """Read a queue once, and deliver the signals that follow from it. Errors are logged, not raised."""
+        operation = self.client.look(turnstile, self._clock() + LOOK_S)
+        return self._in_background(operation, f"read the queue of {turnstile.address}")
+
+    def receive(self, turnstile: Turnstile, document: Document | None) -> Steps[None]:
+        """Handle a change of a queue that the store has pushed. ``document`` is None if the queue was deleted."""
+        if document is None:
+            # A deletion has no version, so only a read can tell whether the event is outdated.
+            yield from self.look(turnstile)
+            return
+        try:
+            self.client.receive(turnstile, document)
+        except HoldfastError as error:
+            log.debug("cannot read the queue of %s: %s", turnstile.address, error)
+
+    def close(self) -> Steps[None]:
+        """Delete the empty queues that are due, and end the loops."""
+        until = self._clock() + CLOSE_S
+        while not self.is_closed and self.client.next_cleanup_at() <= self._clock() < until:
+            with contextlib.suppress(HoldfastError):
+                yield from self.client.clear_away(until)
+        self.is_closed = True
+        self._alarm.ring()
+
+    def _nudge(self, at: float) -> None:
+        if at < self._sleeps_until:
+            self._sleeps_until = at
+            self._alarm.ring()
+
+    def _poll(self) -> Steps[None]:
+        """Read the queues that the client has claims in or watches, and delete empty ones, each when it is due."""
+        client = self.client
+        while True:
+            # While the time to wake up is computed, any thread that adds work must ring.
+            self._alarm, self._sleeps_until = Alarm(), NEVER_S
+            if self.is_closed:
+                return
+            self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
+            yield Wait(self._alarm, max(0.0, until - self._clock()))
+            if self.is_closed:
+                return
+            for turnstile in client.news.due():
+                yield from self.look(turnstile)
+            if client.next_cleanup_at() <= self._clock():
+                yield from self._in_background(client.clear_away(self._clock() + LOOK_S), "delete an unused queue")
+
+    def _hear(self, resync: Callable[[], None]) -> Steps[None]:
+        """Deliver the signals that other clients write to this client's inbox."""
+        key = inbox_key(self.client.inbox)
+        while not self.is_closed:
+            found = yield Call("wait", (key, None), WAIT_S)
+            if isinstance(found, Document):
+                for signal in signals_in(found):
+                    self.client.news.hear(signal)
+                found = yield Call("delete", (key, found.version), LOOK_S)
+            if isinstance(found, Exception) and not self.is_closed:
+                log.debug("cannot receive lock notifications from the document store, will try again: %s", found)
+                yield Pause(0.5 + self._environment.random())
+                resync()
+
+    def _in_background(self, operation: Steps[None], what: str) -> Steps[None]:
+        try:
+            yield from operation
+        except HoldfastError as error:
+            log.debug("cannot %s: %s", what, error)
+        except Exception as error:
+            self._unexpected(error)
