@@ -5,6 +5,7 @@ The operations are generators. They yield requests to the store, and their calle
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
@@ -17,23 +18,15 @@ from .documents import Documents, Environment, Outcome
 from .names import LAYOUT_KEY, key_of, space
 from .news import News
 from .queue_cache import QueueCache
+from .stamps import corrected, needs_reading
 from .steps import Steps
 from .store import Document
+from .unused_queues import UnusedQueues
 from .write_turns import WriteTurns
 
 T = TypeVar("T")
 
-REST_S = 1.0
-"""How many seconds a lock's queue must stay empty before it is deleted from the database. This applies to databases
-that can report the time; for others, see `REST_WITHOUT_CLOCK_S`.
-"""
-
-REST_WITHOUT_CLOCK_S = 3600.0
-"""How many seconds a lock's queue must stay empty before it is deleted, if the database cannot report the time.
-
-Fencing tokens are then timestamps from the clients' clocks, and must always rise. Deleting the queue discards the last
-token. The next token is still higher, provided that the clocks differ by less than this time.
-"""
+NO_QUEUE = QueueState(None)
 
 
 class DocumentClient:
@@ -49,7 +42,8 @@ class DocumentClient:
         self._clock = environment.clock
         self._namespace = namespace
         self._documents = Documents(environment, inbox)
-        self._queues = QueueCache(environment.clock)
+        self._queues = QueueCache()
+        self._unused = UnusedQueues(self._documents, environment.clock, nudge)
         self.turns = WriteTurns(environment.clock)
         self.cells = Cells(self._documents, namespace, environment.clock)
 
@@ -71,26 +65,43 @@ class DocumentClient:
           expiry is counted from then.
         - ``is_urgent=True`` means that other clients are waiting for this change.
         """
-        yield from self._documents.prepare(until)
-        key = self._key(turnstile)
-
-        # Fencing tokens are timestamps, so a lock's first token needs an up-to-date reading of the database's clock.
-        # `timed` is a snapshot of the lock from just before our last reading. If the lock has not changed since, nobody
-        # has received a later token.
+        documents, key = self._documents, self._key(turnstile)
+        yield from documents.prepare(until)
+        # The queue as it was before the last reading of the store's clock, and before that of the floor of tokens.
         timed: QueueState | None = None
+        floored: QueueState | None = None
+
+        def read_clock(state: QueueState) -> Steps[None]:
+            nonlocal timed
+            yield from documents.read_clock(until)
+            timed = state
+
+        def read_floor(state: QueueState) -> Steps[None]:
+            nonlocal floored
+            if documents.has_clock:
+                yield from read_clock(state)  # earlier releases delete a queue without raising the floor
+            yield from documents.floor.read(functools.partial(documents.ask, until))
+            floored = state
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
-            before = state or QueueState(None)
-            moment = self._documents.timing.moment()
+            stored = before = state or NO_QUEUE
+            moment = documents.timing.moment()
+            if documents.has_clock:
+                if needs_reading(stored, moment, timed):
+                    return Outcome(state, None, first=functools.partial(read_clock, stored))
+                before = corrected(stored, moment)
+            if not before.last_token:
+                moment = moment._replace(token_us=max(moment.token_us, documents.floor.token + 1))
             change = QueueChange(before.queue, turnstile, moment, before.last_token, before.tombstones)
             reply = operate(change, may_be_done)
-            is_first_token = change.last_token and not before.last_token
-            if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # This would be the lock's first fencing token. Tokens are timestamps, and our reading of the database's
-                # clock may be old, making the token too low. So save only an empty queue for now. The result None tells
-                # the loop below to read the clock and retry.
-                return Outcome(before, None)
-            if not change.changed and not (marks and self._lacks_marks(before)):
+            if change.last_token and not before.last_token:
+                if state is None and documents.has_clock:
+                    # Others could create, use and delete the queue while our write is on its way, and nothing would
+                    # refuse its token then. So the queue is created empty, and the loop below tries again.
+                    return Outcome(QueueState(None), None)
+                if stored is not floored:
+                    return Outcome(state, None, first=functools.partial(read_floor, stored))
+            if not change.changed and before is stored and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
             after = QueueState(change.after, change.last_token, change.tombstones)
             return Outcome(after, (reply,), change.signals)
@@ -112,8 +123,6 @@ class DocumentClient:
             if self._clock() >= until:
                 raise Unavailable(f"timed out while creating the queue of {turnstile.address} in the database")
             known, reads = self._queues.get(key), False
-            timed = None if known is None else known.state
-            yield from self._documents.read_clock(until)
         (reply,) = done
         if told is not None:
             queue = self._queues.queue(key)
@@ -129,7 +138,9 @@ class DocumentClient:
         are waiting for the change.
         """
         self.news.least_s = max(0.001, 2 * self._documents.request_s)
-        self.news.observe(turnstile, self._queues.keep(key, known))
+        known = self._queues.keep(key, known)
+        self._unused.note(key, known)
+        self.news.observe(turnstile, None if known.state is None else known.state.queue)
 
     def _key(self, turnstile: Turnstile) -> str:
         return key_of("queue", self._namespace, turnstile.address)
@@ -169,6 +180,8 @@ class DocumentClient:
             )
             if known.state is None or known.state.queue is None:
                 continue
+            if self._documents.has_clock and needs_reading(known.state, self._documents.timing.moment(), None):
+                yield from self._documents.read_clock(until)
             turnstile = known.state.queue.turnstile
             listed = QueueChange(known.state.queue, turnstile, self._documents.timing.moment()).count()
             if listed.admitted + listed.waiting:
@@ -214,33 +227,10 @@ class DocumentClient:
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
     def next_cleanup_at(self) -> float:
-        """Return when `clear_away` should next be called to delete an empty lock queue from the store.
-
-        A queue is deleted only after it has been empty for a while.
-        """
-        rest_s = REST_S if self._documents.has_clock else REST_WITHOUT_CLOCK_S
-        return self._queues.empty_since() + rest_s
+        """Return when `clear_away` should next be called."""
+        return self._unused.next_at()
 
     def clear_away(self, until: float) -> Steps[None]:
-        """Delete one unused lock's record from the database, giving up at the time ``until``.
-
-        Pick the lock that has been idle longest, as far as this client knows. Keep its record if another
-        client has changed it meanwhile.
-        """
-        key = self._queues.pop_empty()
-        if key is None:
-            return
-        known, moment = self._queues.get(key), self._documents.timing.moment()
-        if known is None or known.state is None or known.state.queue is not None:
-            return
-        if any(one.until > moment.now for one in known.state.tombstones.values()):
-            return
-        # Deleting a lock's record discards its last fencing token. The next token will then be the current time in
-        # microseconds. Tokens must rise, so delete the record only once the clock is safely past the last token.
-        if self._documents.has_clock:
-            passed_us = moment.now * 1e6
-        else:
-            passed_us = moment.token_us - REST_WITHOUT_CLOCK_S * 1e6
-        if known.state.last_token < passed_us:
-            yield from self._documents.ask(until, "delete", key, known.version)
+        """Delete the document of one queue that has been empty for long enough, giving up at the time ``until``."""
+        if (key := (yield from self._unused.delete_next(until))) is not None:
             self._queues.forget(key)

@@ -18,14 +18,16 @@ from collections.abc import Callable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable
-from ...model import Signal
+from ...model import NEVER_S, Signal
 from .bells import ring
 from .contents import RECENT, Format, Known, from_text, to_text
 from .first_use import check_store
 from .steps import LEAST_CALL_S, Call, Pause, Steps
 from .store import Document, Throttled
 from .timing import ObservedTime, StoreClock, Timing
+from .token_floor import TokenFloor
 
+R = TypeVar("R")
 S = TypeVar("S")
 T = TypeVar("T")
 
@@ -54,6 +56,8 @@ class Outcome(NamedTuple, Generic[S, T]):
     state: S
     reply: T
     signals: Sequence[tuple[str | None, Signal]] = ()
+    first: Callable[[], Steps[None]] | None = None
+    """What has to be found out before there can be a decision. If it is given, the other fields do not count."""
 
 
 class Environment(NamedTuple):
@@ -88,6 +92,7 @@ class Documents:
 
     def __init__(self, environment: Environment, inbox: str) -> None:
         self.timing: Timing = ObservedTime(environment.clock, environment.wall, environment.machine)
+        self.floor = TokenFloor(environment.new_id)
         self.request_s = 0.001
         """How long a read takes on average."""
         self._environment = environment
@@ -95,6 +100,7 @@ class Documents:
         self._random = environment.random
         self._inbox = inbox
         self._written_at: dict[str, float] = {}
+        self._clock_asked_at = -NEVER_S
         self._is_ready = False
 
     @property
@@ -148,10 +154,11 @@ class Documents:
         """
         sent = self._clock()
         told: float | None = yield from self.ask(until, "time")
-        if told is not None:
+        # A late reply must not replace a newer reading, since the clock may have been set back between the two.
+        if told is not None and sent >= self._clock_asked_at:
             clock = StoreClock(self._clock)
             clock.set(told, sent)
-            self.timing = clock
+            self.timing, self._clock_asked_at = clock, sent
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
         """Read and deserialize the database record ``key``. Return an empty result if the record does not exist.
@@ -211,8 +218,21 @@ class Documents:
         attempts: dict[str, Outcome[S | None, T]] = {}
         unanswered: OutcomeUnknown | None = None
         may_be_done = False
+
+        def found_out(reading: Steps[R]) -> Steps[R]:
+            """Run a read. If it fails, nothing can tell whether the attempts so far were executed."""
+            try:
+                return (yield from reading)
+            except Unavailable as error:
+                if attempts:
+                    raise unanswered or OutcomeUnknown(*error.args) from error
+                raise
+
         while True:
             outcome = decide(known.state, may_be_done)
+            if outcome.first is not None:
+                yield from found_out(outcome.first())
+                continue
             if outcome.state is not known.state and outcome.state is not None:
                 id, asked_at = self._environment.new_id(), self._clock()
                 writes, recent = known.writes + 1, (*known.recent, id)[-RECENT:]
@@ -237,14 +257,7 @@ class Documents:
             elif is_newest:
                 return outcome.reply
             before = known
-            try:
-                known, is_newest = (yield from self.read(form, key, name, known, until)), True
-            except Unavailable as error:
-                # We tried to read the record back, to learn whether our attempts to write it had succeeded. The read
-                # failed, so report their outcome as unknown.
-                if attempts:
-                    raise unanswered or OutcomeUnknown(*error.args) from error
-                raise
+            known, is_newest = (yield from found_out(self.read(form, key, name, known, until))), True
             keep(known)
             for id in known.recent:
                 if id in attempts:

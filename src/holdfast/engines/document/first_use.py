@@ -31,9 +31,20 @@ def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
                 "release of it"
             )
         # Record the version of holdfast's data layout in the store. It does no harm if another client does so first.
-        yield from ask("write", LAYOUT_KEY, f'{{"layout":{LAYOUT},"id":"{new_id()}"}}', None)
-    elif f'"layout":{LAYOUT},' not in found.text:
+        yield from ask("write", LAYOUT_KEY, layout_text(new_id(), 0), None)
+    else:
+        check_layout(found)
+
+
+def check_layout(found: Document) -> None:
+    """Raise an error unless ``found``, the document `LAYOUT_KEY`, names the layout of this release."""
+    if f'"layout":{LAYOUT},' not in found.text:
         raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
+
+
+def layout_text(id: str, floor: int) -> str:
+    """Return the document that has the store's layout and its floor of tokens. ``id`` makes the text unique."""
+    return f'{{"layout":{LAYOUT},"id":"{id}","floor":{floor}}}'
 
 
 def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:

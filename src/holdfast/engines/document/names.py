@@ -46,4 +46,4 @@ def inbox_key(inbox: str) -> str:
 
 
 LAYOUT_KEY = "holdfast"
-"""The database key under which holdfast records the version of its storage format."""
+"""The database key under which holdfast records the version of its storage format, and the floor of tokens."""

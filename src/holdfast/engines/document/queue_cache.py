@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import OrderedDict
-from collections.abc import Callable
 
-from ...model import NEVER_S
 from ..common.queue_change import ClaimQueue
 from .contents import Known, QueueState
 
@@ -24,13 +22,8 @@ class QueueCache:
     share the cache without a mutex.
     """
 
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
+    def __init__(self) -> None:
         self._queues: OrderedDict[str, Known[QueueState]] = OrderedDict()
-        self._empty: OrderedDict[str, float] = OrderedDict()
-        """The lock queues that are empty and are waiting to be deleted from the database. Maps each queue's key to the
-        time at which this client found it empty.
-        """
 
     def get(self, key: str) -> Known[QueueState] | None:
         """Return the cached copy of a document, or None if there is none."""
@@ -48,10 +41,10 @@ class QueueCache:
         state = self.state(key)
         return None if state is None else state.queue
 
-    def keep(self, key: str, known: Known[QueueState]) -> ClaimQueue | None:
+    def keep(self, key: str, known: Known[QueueState]) -> Known[QueueState]:
         """Cache ``known``, a copy of a lock's queue, under ``key``, unless a newer copy is already cached.
 
-        Return the queue that is now cached, or None if that queue is empty.
+        Return the copy that is now cached.
         """
         before = self._queues.get(key)
         if before is not None and before.is_newer_than(known):
@@ -60,35 +53,11 @@ class QueueCache:
         self._queues[key] = known
         with contextlib.suppress(KeyError):  # Another thread may have just evicted this key from the cache.
             self._queues.move_to_end(key)
-        while len(self._queues) > QUEUES_KEPT:
-            self._forget_oldest()
-        queue = None if known.state is None else known.state.queue
-        if queue is None and known.version is not None:
-            self._empty.setdefault(key, self._clock())
-        else:
-            self._empty.pop(key, None)
-        return queue
-
-    def _forget_oldest(self) -> None:
         with contextlib.suppress(KeyError):  # another thread may have emptied the cache meanwhile
-            self._empty.pop(self._queues.popitem(last=False)[0], None)
+            while len(self._queues) > QUEUES_KEPT:
+                self._queues.popitem(last=False)
+        return known
 
     def forget(self, key: str) -> None:
         """Remove the database record ``key`` from this cache, after it was deleted from the database."""
         self._queues.pop(key, None)
-
-    def empty_since(self) -> float:
-        """Return the time at which the oldest empty lock queue in this cache became empty, or
-        infinity if there is none.
-        """
-        return next(iter(list(self._empty.values())), NEVER_S)
-
-    def pop_empty(self) -> str | None:
-        """Pick the next empty lock queue to delete from the database, and return its key. Return None if there is none.
-
-        The queue that has been empty longest is picked, and is taken off the list of pending deletions.
-        """
-        try:
-            return self._empty.popitem(last=False)[0]
-        except KeyError:
-            return None

@@ -1,0 +1,97 @@
+"""Deletes the documents of the queues that a client has found empty, once they have rested."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ...contract import TOMBSTONE_S
+from ...errors import OutcomeUnknown, Unavailable
+from ...model import NEVER_S
+from .contents import Known, QueueState
+from .documents import Documents
+from .steps import Steps
+from .timing import DRIFT_SHARE
+
+REST_S = 1.0
+"""How many seconds a queue stays empty before it is deleted, in a store that tells its time."""
+
+REST_WITHOUT_CLOCK_S = 3600.0
+"""The same in other stores. There a queue is created together with its first token, so tokens rise only if that write
+is delayed by less than this.
+"""
+
+CREATING_S = 60.0
+"""How many seconds a queue without a token stays at least. A client has created it empty, and is about to enter it."""
+
+RETRY_S = 10.0
+"""For how many seconds nothing is deleted after the store has failed to answer."""
+
+UNUSED_KEPT = 4096
+"""How many empty queues a client remembers. Beyond that, the oldest stays in the store until it is used again."""
+
+
+class _Unused(NamedTuple):
+    due: float
+    version: Any
+    last_token: int
+    is_ahead: bool
+
+
+class UnusedQueues:
+    """The empty queues that one client will delete. Its threads share this object without a mutex."""
+
+    def __init__(self, documents: Documents, clock: Callable[[], float], nudge: Callable[[float], None]) -> None:
+        self._documents = documents
+        self._clock = clock
+        self._nudge = nudge
+        self._unused: OrderedDict[str, _Unused] = OrderedDict()
+        self._not_before = -NEVER_S
+
+    def note(self, key: str, known: Known[QueueState]) -> None:
+        """Plan or cancel the deletion of a queue, of which ``known`` is the latest copy."""
+        state, before = known.state, self._unused.get(key)
+        if before is not None and before.version == known.version:
+            return
+        self._unused.pop(key, None)
+        if state is None or state.queue is not None:
+            return
+        documents = self._documents
+        rest_s = REST_S if documents.has_clock else REST_WITHOUT_CLOCK_S
+        # A token that is ahead of the clock stays until the clock has passed it. Earlier releases do not read the
+        # floor, and one client's wrong clock should not raise the tokens of all names.
+        moment = documents.timing.moment()
+        now_us = moment.now * 1e6 if documents.has_clock else moment.token_us
+        ahead_s = max(0.0, state.last_token - max(now_us, documents.floor.token)) / 1e6
+        wait_s = max(rest_s + ahead_s, TOMBSTONE_S * bool(state.tombstones), CREATING_S * (not state.last_token))
+        due = self._clock() + wait_s * (1 + DRIFT_SHARE)
+        self._unused[key] = _Unused(due, known.version, state.last_token, is_ahead=ahead_s > REST_S)
+        with contextlib.suppress(KeyError):  # another thread may have emptied it meanwhile
+            while len(self._unused) > UNUSED_KEPT:
+                self._unused.popitem(last=False)
+        self._nudge(due)
+
+    def next_at(self) -> float:
+        """Return when the next queue is due to be deleted."""
+        return max(self._not_before, min((one.due for one in list(self._unused.values())), default=NEVER_S))
+
+    def delete_next(self, until: float) -> Steps[str | None]:
+        """Delete one queue that is due, unless it has changed meanwhile. Return its key, or None if none is due."""
+        now, waiting = self._clock(), list(self._unused.items())
+        key = next((key for key, one in waiting if one.due <= now), None)
+        if key is None or (unused := self._unused.pop(key, None)) is None:
+            return None
+        ask = functools.partial(self._documents.ask, until)
+        try:
+            # One write of the floor serves all queues that are waiting here.
+            highest = max((one.last_token for _, one in waiting if not one.is_ahead), default=0)
+            yield from self._documents.floor.cover(ask, unused.last_token, highest)
+            yield from ask("delete", key, unused.version)
+        except (Unavailable, OutcomeUnknown):
+            self._unused.setdefault(key, unused)
+            self._not_before = self._clock() + RETRY_S
+            raise
+        return key
