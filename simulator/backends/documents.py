@@ -8,14 +8,16 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, ClassVar
 
+from holdfast.engines.document import news, timing
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.model import ClaimView, Snapshot
 
 from ..clocks import Clock
+from ..constants import Choices
 from ..environment import Environment
-from ..plan import Fault
+from ..plan import Fault, Plan
 from ..scheduler import Process
 from .base import Backend, Heal, broken
 from .documents_link import DocumentLink, Wire
@@ -28,6 +30,57 @@ FEATURES = tuple(
 )
 
 
+CONSTANTS: Choices = {
+    f"engines.document.{name}": values
+    for name, values in {
+        "bells.ATTEMPTS": (2,),
+        "cells.CELLS_KEPT": (1,),
+        "cells.CELL_KNOWN_S": (0.0, 100.0),
+        "contents.RECENT": (1, 2),
+        "documents.MOST_PAUSE_S": (0.05,),
+        "documents.URGENT_ATTEMPTS": (1,),
+        "engine.RENEWALS_AT_ONCE": (1, 2),
+        "following.LEFT_KEPT": (0, 1),
+        "link_operations.LOOK_S": (1.0,),
+        "link_operations.WAIT_S": (1.0, 3.0),
+        "links.AT_ONCE": (1, 2),
+        "news.HELD_S": (0.1,),
+        "news.MOST_EARLY": (0, 1),
+        "news.WAITING_S": (0.02, 0.1),
+        "news.WATCHED_S": (0.2,),
+        "queue_cache.QUEUES_KEPT": (3, 8),
+        "timing.MACHINES": (1,),
+        "timing.REFRESH_S": (0.5, 2.0),
+        "token_floor.ATTEMPTS": (1,),
+        "unused_queues.REST_S": (0.0, 0.05),
+        "unused_queues.REST_WITHOUT_CLOCK_S": (100.0,),
+        "unused_queues.RETRY_S": (0.5,),
+        "unused_queues.UNUSED_KEPT": (1,),
+        "write_turns.STUCK_S": (0.0, 0.05),
+    }.items()
+}
+
+LONGEST_POLL = 1.25
+"""The longest pause between two polls, as a multiple of the planned one."""
+
+
+def notice_s(plan: Plan, features: Features) -> float:
+    """Return how long a client may take to learn of a change, on top of the network's delays."""
+    renewal_s = 0.4 * plan.ttl_s  # a waiter reads its queue whenever it renews its claim
+    if features.watches:
+        sees_s = 0.0
+    else:
+        # A waiter polls more rarely the further back it is, and also if the store has an inbox for it.
+        polls = 5 if features.waits else plan.hosts * plan.tasks
+        sees_s = min(renewal_s, LONGEST_POLL * polls * news.WAITING_S)
+    if features.tells_time:
+        # The writer and the reader of a lease's end each leave a margin for drift since they read the store's clock.
+        expiry_s = 3 * timing.DRIFT_SHARE * timing.REFRESH_S + plan.ttl_s * plan.has("step back")
+    else:
+        expiry_s = sees_s + 2 * timing.DRIFT_SHARE * plan.ttl_s
+    return expiry_s + (0.0 if features.waits else sees_s)
+
+
 class Documents(Backend):
     """One document store. Clients send a call again if its reply is lost, as the drivers of databases do."""
 
@@ -36,12 +89,14 @@ class Documents(Backend):
     one_connection = False
     faults: ClassVar[tuple[str, ...]] = ("halt", "bounce", "hang up", "step back")
     wild_faults: ClassVar[tuple[str, ...]] = ("server drift", "server leap", "wall")
+    constants = CONSTANTS
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
         (clock,) = environment.server_clocks
         features = Random(f"{environment.plan.seed}:store").choice(FEATURES)
         self.server = DocumentServer(environment.scheduler, clock, features)
+        self.notice_s = notice_s(environment.plan, features)  # type: ignore[misc]
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         world = self._environment

@@ -64,13 +64,13 @@ class DocumentServer:
             reply(result)
             if call.method == "write" and result and call.args[0].startswith("queue."):
                 for claim in json.loads(call.args[1]).get("claims", ()):
-                    self._renewed_at.setdefault(_renewal(claim), self.clock.now())
+                    self._renewed_at.setdefault(_renewal(claim), self._scheduler.now)
             if call.method in ("write", "delete") and result:
                 self._answer_changed()
 
     def remaining_s(self, claim: Mapping[str, Any]) -> float:
-        """Return how long a stored claim has left, counted from the write of its last renewal, whatever it says."""
-        return float(self._renewed_at[_renewal(claim)] + claim["ttl"] - self.clock.now())
+        """Return how long a stored claim has left in true time, counted from the write of its last renewal."""
+        return float(self._renewed_at[_renewal(claim)] + claim["ttl"] - self._scheduler.now)
 
     def _changed(self, call: Call) -> dict[str, Document | None]:
         versions = {call.args[0]: call.args[1]} if call.method == "wait" else call.args[0]
