@@ -139,6 +139,15 @@ def test_a_slow_machine_needs_as_many_looks_as_a_quick_one() -> None:
     assert judged(watched([], [HOLDS], for_s=50, every_s=5)).counts == {"held in vain": 1}
 
 
+def test_a_waiter_on_a_slow_engine_has_time_for_its_requests() -> None:
+    def each_read_takes(took_s: float) -> Verdict:
+        events = watched([ADMITTED], [WAITS])
+        return judged([one | {"since": one["at"] - took_s} if one["what"] == "seen" else one for one in events])
+
+    assert each_read_takes(0.4).ok
+    assert each_read_takes(0.2).counts == {"overslept": 1}
+
+
 def test_nothing_must_agree_during_faults() -> None:
     events = watched([], [HOLDS])
     assert judged([event for event in events if event["what"] != "calm"]).checked == 0

@@ -33,7 +33,7 @@ An operation on a stored value is a ``call`` event, followed by one of these:
 These events let `checkers.agreement` compare what processes believe with what the engine has:
 
 * ``seen``: the queue of ``key``, as an observer read it. ``claims`` lists it in order: objects with ``id`` and
-  ``admitted``, and optionally ``who``, ``token`` and ``weight``.
+  ``admitted``, and optionally ``who``, ``token`` and ``weight``. The optional ``since`` is when the read was sent.
 * ``believes``: all claims that the process ``who`` takes for alive. ``claims`` lists objects with ``key``, ``id`` and
   ``admitted``, and optionally ``token``.
 * ``joined``, ``parted``: the process has joined the group ``key``, or is about to leave it.
@@ -113,6 +113,7 @@ OPTIONAL: dict[str, tuple[type, ...]] = {
     "version": (int,),
     "why": (str,),
     "until": NUMBER,
+    "since": NUMBER,
     "agree_s": NUMBER,
     "wake_s": NUMBER,
 }

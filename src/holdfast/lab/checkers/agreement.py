@@ -10,7 +10,8 @@ violation is the *same* difference, about the same claim, in every look for long
   because a fault may have cost the waiter its signal.
 
 Time counts only while both sides are seen to run: from one look to the next with a new report of the process, and at
-most `STEP_S` of it. So a busy machine makes the check slower, and does not make it fail.
+most `STEP_S` of it. Each bound also grows by the time of `REQUESTS` requests, as slow as the slowest of those looks.
+So a busy machine makes the check slower, and does not make it fail.
 
 At any time, also during faults, `acquire()` must not return a lease that has ended: see `ended_leases`.
 """
@@ -33,6 +34,9 @@ AGREE_S, WAKE_S = 30.0, 2.0
 
 STEP_S = 0.5
 """The most that one look adds to the age of a difference."""
+
+REQUESTS = 10
+"""How many requests a process may need to settle a difference. A candidate makes several before it leads."""
 
 OVERSLEPT = "overslept"
 
@@ -62,6 +66,7 @@ class _Age:
     first: Event
     latest: Event
     counted_s: float = 0.0
+    slowest_s: float = 0.0
     reported: bool = False
 
 
@@ -122,7 +127,8 @@ class _Comparison:
                 age.counted_s += min(STEP_S, seen["at"] - age.latest["at"])
                 age.latest = seen
             self.verdict.facts[fact] = max(self.verdict.facts.get(fact, 0.0), age.counted_s)
-            if age.counted_s > bound_s and not age.reported:
+            age.slowest_s = max(age.slowest_s, seen["at"] - (seen.get("since") or seen["at"]))
+            if age.counted_s > bound_s + REQUESTS * age.slowest_s and not age.reported:
                 age.reported = True
                 said = TEXTS[difference.kind].format(who=difference.who or "a process", key=text(key))
                 self.verdict.add(

@@ -73,13 +73,13 @@ def observe(crew: StormCrew, client: Client, kinds: Sequence[type[Workload]], sa
 
 def _record_queue(crew: StormCrew, client: Client, key: str) -> None:
     kind, _, name = key.partition(":")
-    session = client.session
+    session, since = client.session, now()
     snapshot = drive(session.call(peek(session.engine, Turnstile(kind, name, 1))))
     claims = [
         {"id": one.id, "who": one.owner, "token": one.token, "weight": one.weight, "admitted": one.admitted}
         for one in snapshot.claims
     ]
-    crew.write("seen", key=key, claims=claims)
+    crew.write("seen", key=key, since=since, claims=claims)
 
 
 def peek(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
