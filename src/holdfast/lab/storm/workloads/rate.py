@@ -8,9 +8,9 @@ from ....errors import HoldfastError, Unsupported
 from ....sync import Client
 from .base import WAIT_S, Workload
 
-NAME, CALLS = "calls", 4
+NAME, CALLS = "calls", 6
 KEY = f"semaphore:rate:{NAME}"
-TTLS, PERIOD_S = 6, 12.0
+TTLS, PERIOD_S = 9, 18.0
 """The period is this many leases of the storm, but no more than `PERIOD_S` unless one lease is. A waiter that looks
 only when it renews its claim is then late by more than the checker allows.
 """
@@ -43,8 +43,8 @@ class RateLimits(Workload):
         self.limit = client.rate_limit(NAME, CALLS, self.period_s(self.member.ttl_s))
 
     def turn(self) -> None:
-        # The pause lets the permits expire at different times.
-        self.member.pause(self.member.ttl_s)
+        # The pause lets the permits expire at different times, and at any time between two renewals of a waiter.
+        self.member.pause(self.period_s(self.member.ttl_s) / 3)
         self.recorder.ask(KEY)
         try:
             self.limit.wait(WAIT_S)
