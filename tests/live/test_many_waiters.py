@@ -76,9 +76,8 @@ def connections(server: ServerProcess | None) -> int:
 
 
 async def comes_true(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(50):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
 
 
 async def wait_for_all(url: str, count: int, waiting: Callable[[], None]) -> None:
@@ -88,10 +87,15 @@ async def wait_for_all(url: str, count: int, waiting: Callable[[], None]) -> Non
         held: list[aio.Lease] = []
         for start in range(0, count, 250):
             held += await asyncio.gather(*(other.lock(name).acquire() for name in names[start : start + 250]))
-        waits = [asyncio.create_task(client.lock(name).acquire(timeout_s=50)) for name in names]
+        waits = [asyncio.create_task(client.lock(name).acquire()) for name in names]
         try:
             claim_states = client.session.claim_states
-            await comes_true(lambda: sum(claim_state.token > 0 for claim_state in claim_states.values()) == count)
+            await comes_true(
+                lambda: (
+                    sum(one.token > 0 for one in claim_states.values()) == count or any(map(asyncio.Task.done, waits))
+                )
+            )
+            assert [wait.result() for wait in waits if wait.done()] == [], "a holder has lost its lock"
             waiting()
             for start in range(0, count, 250):
                 await asyncio.gather(*(lease.release() for lease in held[start : start + 250]))

@@ -22,7 +22,12 @@ from holdfast.core.claim_state import ClaimState
 from holdfast.core.renewal import pacer, queue
 from holdfast.core.renewal.due import DueRenewals
 from holdfast.core.session import Session
+from holdfast.engines import engine_for
+from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
+from holdfast.engines.sqlite import links as sqlite_links
+from holdfast.engines.sqlite.process import in_transaction
 from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Turnstile
@@ -206,10 +211,22 @@ def test_the_last_of_a_crowd_is_told_in_time_that_the_engine_is_silent(
 def test_requests_that_hang_hold_up_the_others_only_for_a_turn() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         server.hangs = pacer.AT_ONCE
-        waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(pacer.AT_ONCE + 1)]
-        await waits[-1]
-        assert asyncio.get_running_loop().time() == pytest.approx(pacer.TURN_S, abs=0.1)
+        waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(pacer.AT_ONCE + 10)]
+        await asyncio.sleep(pacer.TURN_S + 1.5 * COST_S)
+        assert server.served == len(waits)
         await asyncio.gather(*waits)
+
+    run(scenario)
+
+
+def test_an_engine_that_stands_still_gets_one_more_request_in_a_turn() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        server.hangs = CROWD
+        waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(CROWD)]
+        await asyncio.sleep(1.5 * pacer.TURN_S)
+        assert server.served == pacer.AT_ONCE + 1
+        server.hangs = 0
+        await asyncio.gather(*waits, return_exceptions=True)
 
     run(scenario)
 
@@ -275,6 +292,32 @@ def test_a_renewal_on_trio_does_not_wait_for_the_threads_of_other_calls(monkeypa
         await runtime.close()
 
     trio.run(main)
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_a_renewal_on_sqlite_does_not_wait_for_the_threads_of_other_calls(tmp_path: Path, size: int) -> None:
+    async def main() -> None:
+        link, renewed = engine_for(f"sqlite:///{tmp_path}/locks.db").async_link(), threading.Event()
+        others = [asyncio.ensure_future(link._in_thread(renewed.wait, 60)) for _ in range(sqlite_links.THREADS)]
+        await asyncio.sleep(0)
+        await link.call_many([in_transaction("renew", lambda tx: renewed.set())] * size, 60.0)
+        assert all(await asyncio.gather(*others))
+        await link.close()
+
+    asyncio.run(main())
+
+
+def test_a_renewal_on_a_document_store_does_not_wait_for_the_batches_of_waiters() -> None:
+    async def main() -> None:
+        link, renewed = DocumentEngine(MemoryStore()).async_link(), threading.Event()
+        link._link.call_many = lambda requests, timeout_s: renewed.wait(60) if requests else renewed.set()
+        others = [asyncio.create_task(link.call_many(["waiter"], 60.0)) for _ in range(queue.CALLS)]
+        await asyncio.sleep(0)
+        await link.call_many([], 60.0)
+        assert all(await asyncio.gather(*others))
+        await link.close()
+
+    asyncio.run(main())
 
 
 # -- the renewals of waiters

@@ -21,7 +21,11 @@ AT_ONCE = 64
 """The most requests of waiters that have a turn at the same time."""
 
 TURN_S = 1.0
-"""A turn lapses after this many seconds, so that requests that hang on one node do not hold up those to the others."""
+"""A turn lapses when a request is answered that began this many seconds after it.
+
+So requests that hang on one node do not hold up those to the others, while an engine that is only slow gets no more.
+If no turn has begun for this long, one more is given out, to tell the two cases apart.
+"""
 
 
 @dataclass(eq=False, slots=True)
@@ -48,6 +52,7 @@ class Pacer:
         self._turns: dict[object, float] = {}  # when each turn began
         self._waiting: deque[_Ticket] = deque()
         self._answered_at = -NEVER_S
+        self._answered_began = -NEVER_S  # when the latest turn began that was answered
         self._is_held_back = False
         self._is_closed = False
 
@@ -72,7 +77,6 @@ class Pacer:
             self._waiting.append(ticket)
             while not self._is_closed:
                 now = runtime.now()
-                self._end_old_turns(now)
                 self._serve()
                 if key in self._turns:
                     has_turn = True
@@ -94,10 +98,11 @@ class Pacer:
 
     def give_back(self, key: object, answered: bool) -> None:
         """End the turn under ``key``, if there is one. ``answered`` says whether the engine answered the request."""
-        self._turns.pop(key, None)
+        began = self._turns.pop(key, -NEVER_S)
         if self._waiting:
             if answered:
                 self._answered_at = self._runtime.now()
+                self._answered_began = max(self._answered_began, began)
             self._serve()
 
     async def run(self, key: object, give_up_at: float, call: Callable[[float], Awaitable[T]]) -> T:
@@ -123,14 +128,19 @@ class Pacer:
         for ticket in list(self._waiting):
             ticket.mailbox.post(Signal(model.NUDGE))
 
-    def _end_old_turns(self, now: float) -> None:
-        for key, since in self._turns.copy().items():
-            if now < since + TURN_S:
-                return
+    def _has_room(self) -> bool:
+        if len(self._turns) < self._at_once:
+            return True
+        turns = self._turns.copy()
+        for key, began in turns.items():
+            if self._answered_began < began + TURN_S:
+                break
             self._turns.pop(key, None)
+        last_began = next(reversed(turns.values()), -NEVER_S)
+        return len(self._turns) < self._at_once or self._runtime.now() >= last_began + TURN_S
 
     def _serve(self) -> None:
-        while self._waiting and not self._is_held_back and len(self._turns) < self._at_once:
+        while self._waiting and not self._is_held_back and self._has_room():
             try:
                 ticket = self._waiting.popleft()
             except IndexError:  # another thread has served the last one

@@ -41,6 +41,9 @@ log = get_logger("holdfast.document")
 AT_ONCE = 8
 """The maximum number of requests from one batch that a client sends to the database in parallel."""
 
+BATCHES = 32
+"""How many batches run at the same time: more than the waiters' renewals take, so that a holder's finds a thread."""
+
 
 def call_store(store: DocumentStore, call: Call) -> Any:
     """Execute ``call`` on a document store, and return the result.
@@ -207,10 +210,9 @@ class AsyncDocumentLink:
             # Make the client poll while it waits for a lock. The alternative, blocking on a database advisory lock,
             # would stall the event loop.
             self._link.operations.client.news.line = None
-        self._at_once = asyncio.Semaphore(AT_ONCE)
         self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
         # Batches of lease renewals get their own thread pool, so that they never wait behind other calls.
-        self._batch_threads = ThreadPoolExecutor(AT_ONCE, "holdfast-batches")
+        self._batch_threads = ThreadPoolExecutor(BATCHES, "holdfast-batches")
 
     @property
     def inbox(self) -> str:
@@ -246,9 +248,10 @@ class AsyncDocumentLink:
         if not self._is_async:
             loop = asyncio.get_running_loop()
             return await loop.run_in_executor(self._batch_threads, self._link.call_many, requests, timeout_s)
+        at_once = asyncio.Semaphore(AT_ONCE)
 
         async def send(request: Request[T]) -> T | Exception:
-            async with self._at_once:
+            async with at_once:
                 try:
                     return await self.call(request, timeout_s)
                 except Exception as error:

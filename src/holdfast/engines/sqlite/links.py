@@ -88,6 +88,8 @@ class AsyncSqliteLink:
         self._process = process
         self.inbox = process.inbox
         self._threads = ThreadPoolExecutor(THREADS, "holdfast-sqlite")
+        # Batches have threads of their own, so that a renewal does not queue behind the calls that found the file busy.
+        self._batch_threads = ThreadPoolExecutor(THREADS, "holdfast-batches")
         self._calls_left = CALLS_IN_A_ROW
 
     @property
@@ -95,6 +97,9 @@ class AsyncSqliteLink:
         return self._process.lifeline
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
+        return await self._call(request, timeout_s, self._threads)
+
+    async def _call(self, request: Request[T], timeout_s: float, threads: ThreadPoolExecutor) -> T:
         if self._process.is_open and not isinstance(request.body, LongOperation):
             if self._calls_left <= 0:
                 await asyncio.sleep(0)
@@ -104,15 +109,16 @@ class AsyncSqliteLink:
                 return self._process.call(request, 0.0, wait=False)
             except FileBusy:
                 pass
-        return await self._in_thread(self._process.call, request, timeout_s)
+        return await asyncio.get_running_loop().run_in_executor(threads, self._process.call, request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if len(requests) > 1:
-            return await self._in_thread(self._process.call_many, requests, timeout_s)
+            loop = asyncio.get_running_loop()
+            return await loop.run_in_executor(self._batch_threads, self._process.call_many, requests, timeout_s)
         replies: list[T | Exception] = []
         for request in requests:
             try:
-                reply: T = await self.call(request, timeout_s)
+                reply: T = await self._call(request, timeout_s, self._batch_threads)
                 replies.append(reply)
             except HoldfastError as error:
                 replies.append(error)
@@ -140,6 +146,7 @@ class AsyncSqliteLink:
         self._process.listener.leave(asyncio.get_running_loop())
         await self._in_thread(self._process.close)
         self._threads.shutdown(wait=False)
+        self._batch_threads.shutdown(wait=False)
 
     def abandon(self) -> None:
         """Do nothing, because the SQLite engine has its own fork handlers that close its files and sockets.
