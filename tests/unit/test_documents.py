@@ -590,3 +590,12 @@ def test_a_signal_handler_uses_locks_though_the_stores_library_cannot_be_interru
                 eventually(lambda: entered == ["outer", "inner"])
         finally:
             signal.signal(signal.SIGUSR1, before)
+
+
+def test_background_work_that_outlasts_its_client_does_not_use_the_store_again() -> None:
+    store = FaultyStore(watches=True)
+    link = DocumentEngine(store).blocking_link()
+    link.close()
+    store.calls.clear()
+    link._run_in_background(link.operations.receive(LOCK, None))
+    assert not store.calls

@@ -124,6 +124,9 @@ class DocumentLink:
 
     def _exchange(self, step: Step) -> Any:
         if isinstance(step, Call):
+            if self.operations.is_closed:
+                # The store would open a new connection, and nobody would close it.
+                return Unavailable("this client is closed")
             return call_store(self._store, step)
         if isinstance(step, Pause):
             return time.sleep(step.pause_s)
