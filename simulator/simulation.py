@@ -6,6 +6,7 @@ import contextlib
 import gc
 import hashlib
 import logging
+import traceback
 from collections.abc import Generator
 from dataclasses import dataclass
 
@@ -97,21 +98,29 @@ class Simulation:
         if self.backend.leases:
             scheduler.at(0.0, None, self._probe, 0)
         try:
-            scheduler.run(max(plan.calm_at, plan.idle_until) + self.workload.patience_s(plan))
+            return self._run_to_the_end()
         except Endless:
-            self.zombies.add("endless", "the run does not end: its tasks repeat steps without progress")
-            return self._outcome([], scheduler.now)
+            failure = "endless", "the run does not end: its tasks repeat steps without progress"
+        except Exception:
+            failure = "crash", traceback.format_exc()
+        finally:
+            for host in self.hosts:
+                if host.process is not None:
+                    scheduler.kill(host.process)
+        verdict = Verdict("run")
+        verdict.add(*failure)
+        return Outcome(plan, by_time(environment.events), [verdict], scheduler.now, self.nemesis.done)
+
+    def _run_to_the_end(self) -> Outcome:
+        plan, environment, scheduler = self.plan, self.environment, self.environment.scheduler
+        scheduler.run(max(plan.calm_at, plan.idle_until) + self.workload.patience_s(plan))
         ended = scheduler.now
-        if not environment.calm:
-            self.nemesis.calm()
+        self.nemesis.calm()
         scheduler.stopped = False
         scheduler.run(ended + self.workload.rest_s(plan))
         self._record_final_state()
         verdicts = self.workload.check_final_state(self.hosts)
         environment.note("end")
-        for host in self.hosts:
-            if host.process is not None:
-                scheduler.kill(host.process)
         return self._outcome(verdicts, ended)
 
     def _outcome(self, verdicts: list[Verdict], ended: float) -> Outcome:

@@ -33,6 +33,7 @@ class Detaching(Workload):
     """Clients acquire a lock and detach it. Others attach it, work, and release it or detach it again."""
 
     protocol = "detach"
+    fair = False  # an attach begins after the waiters have asked, and yet comes before them
 
     @classmethod
     def runs_on(cls, engine: Capabilities) -> bool:

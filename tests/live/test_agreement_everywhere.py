@@ -45,9 +45,14 @@ def test_a_waiter_gets_a_dead_holders_lock_after_the_waiter_ahead_has_given_up(
 ) -> None:
     look, got = observer(url), list[Any]()
     with holdfast.connect(url) as hf, holdfast.connect(url) as impatient:
+
+        def give_up() -> None:
+            with pytest.raises(holdfast.Misuse, match="closed"):
+                impatient.lock("x", ttl_s=HOUR_S).acquire()
+
         holder = hf.lock("x", ttl_s=3).acquire()
         threads = [
-            threading.Thread(target=lambda: pytest.raises(holdfast.Misuse, impatient.lock("x", ttl_s=HOUR_S).acquire)),
+            threading.Thread(target=give_up),
             threading.Thread(target=lambda: got.append(hf.lock("x", ttl_s=HOUR_S).acquire())),
         ]
         for waiters, thread in enumerate(threads, 1):

@@ -131,7 +131,8 @@ def test_a_lower_threshold_suspects_sooner(api: Api) -> None:
             began = hf.clock.now()
             assert (await following(events)).kind == "SUSPECT"
             at.append(hf.clock.now() - began)
-            member.lose()
+            mend(other)
+            await go(member.release())
         assert at == sorted(at)
         assert at[0] < at[1] - 0.5 < at[2] - 1
 
