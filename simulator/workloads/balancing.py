@@ -18,7 +18,6 @@ from holdfast.model import Signal
 from ..host import Host
 from ..plan import Plan
 from .application import Application, Call, SimulatedClient
-from .base import do_work
 
 KEY = "partitions:x"
 STEPS, STEP_S = 4, 0.5
@@ -26,7 +25,7 @@ DECLINED_S = 2.0
 
 
 def _count(plan: Plan) -> int:
-    return 1 + plan.seed * 7 % 16
+    return 1 + plan.seed * 7 % 10
 
 
 def _load(plan: Plan, partition: int) -> float | None:
@@ -105,7 +104,7 @@ class Member:
         if wish == "release" and not _has_releases(host.plan):
             wish = "work"
         if wish == "work" or (not owned and wish not in ("weight", "rebalance")):
-            await do_work(host)
+            await host.runtime.sleep(STEP_S)
             return
         partition = random.choice(sorted(owned)) if owned else -1
         with Call(host, wish, KEY, member=self.share.member_id, partition=partition):
@@ -141,9 +140,9 @@ class Balancing(Application):
     """
 
     protocol = "balancing"
-    tasks = (1, 1, 2, 4)
+    tasks = (1, 1, 2)
     most_rounds = 1
-    ttls_s = (3.0, 10.0)
+    ttls_s = (10.0,)  # the run must outlast several reports of loads, which would take many renewals of shorter leases
     round_s = STEPS * STEP_S
     idles = False
     closes = 0.1

@@ -39,6 +39,10 @@ class HandOver(Application):
         """Give requests the run's TTL in place of the default one, so that faults can outlast them."""
         return plan.but(constants=(*plan.constants, ("core.locks.options.DEFAULT_TTL_S", plan.ttl_s)))
 
+    def rest_s(self, plan: Plan) -> float:
+        """Allow for a former leader that is still finishing its work when the last hand-over returns."""
+        return super().rest_s(plan) + 2 * plan.work_s
+
     def begin(self, host: Host) -> None:
         for _ in range(host.plan.tasks):
             host.runtime.spawn(self._campaign(host), "campaign")
