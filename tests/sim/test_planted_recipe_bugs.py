@@ -1,0 +1,125 @@
+"""The workloads of the public API find bugs: each planted one fails one of the first seeds, in the right check."""
+
+from __future__ import annotations
+
+import inspect
+import textwrap
+from typing import Any, NamedTuple
+
+import pytest
+
+from holdfast.core import election, hand_over, held_leases
+from holdfast.core.groups.roster import Roster
+from holdfast.core.locks import both
+from holdfast.core.locks.kept_lease import KeptLease
+from holdfast.core.partitions import assignment, loads, preferences
+from holdfast.core.renewal.renewer import Renewer
+from holdfast.engines.memory import MemoryEngine
+from holdfast.hooks.event import LeaseLife
+from simulator.plan import Plan
+from simulator.protocols import plan_of
+from simulator.simulation import run
+
+SEEDS = range(1, 600)
+
+
+class Bug(NamedTuple):
+    """A change of one function's source, and the violation by which a workload must show it."""
+
+    protocol: str
+    violation: str
+    owner: Any
+    function: str
+    right: str
+    wrong: str
+
+    def plant(self, patch: pytest.MonkeyPatch) -> None:
+        function = getattr(self.owner, self.function)
+        source = textwrap.dedent(inspect.getsource(function))
+        assert source.count(self.right) == 1
+        defined: dict[str, Any] = {}
+        exec(source.replace(self.right, self.wrong), function.__globals__, defined)
+        patch.setattr(self.owner, self.function, defined[self.function])
+
+
+BUGS = {
+    "a request reaches later leaders": Bug(
+        "hand-over", "hand-over: stale", hand_over, "_wait_for_request", "== claim_state.claim.id", ""
+    ),
+    "nobody steps aside for the named successor": Bug(
+        "hand-over", "hand-over: detour", election.Candidacy, "take", "if await should_step", "if 0 and should_step"
+    ),
+    "any leader counts as the named one": Bug(
+        "hand-over", "hand-over: another", hand_over._Asking, "_is_wanted", "if self._to is None", "if True"
+    ),
+    "the last request is not withdrawn": Bug(
+        "hand-over", "requests: left", hand_over, "hand_over", "await asking.withdraw()", "pass"
+    ),
+    "an update is not published": Bug(
+        "leader-records", "records: outdated", election.Candidacy, "update", "await cells.put(", "("
+    ),
+    "Both returns a lease that has ended": Bug(
+        "both", "agreement: ended lease", both, "acquire", " and lease.is_held", ""
+    ),
+    "Both trusts an old lock that has expired": Bug(
+        "both", "promises: Both holds the old lock", both, "acquire", "await old.renew()", "True"
+    ),
+    "Both keeps the old lock after a failure": Bug(
+        "both", "progress", both, "_undo", "await old.undo()", "pass"
+    ),
+    "a block leaves its task open to cancellation": Bug(
+        "lock-uses", "promises: the loss of a lease cancels no task", held_leases.HeldLeases, "not_released_by",
+        "if is_kept else", "if False else",
+    ),
+    "a sticky lock keeps the options of its first use": Bug(
+        "lock-uses", "promises: a lease ends after max_hold_s", KeptLease, "suits", "spec is self.spec", "True"
+    ),
+    "an inner release frees a reentrant lock": Bug(
+        "lock-uses", "promises: only the outermost", held_leases.LeaseHolder, "take_out", "all(", "1 or all("
+    ),
+    "a lease that Ctrl-C orphans is kept": Bug(
+        "lock-uses", "progress", Renewer, "_release_orphan", "if not self.remove(claim_state):", "if True:"
+    ),
+    "a hook hears of two ends": Bug(
+        "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
+    ),
+    "a put skips the changes of entries": Bug(
+        "cell-entries", "promises: a holder reads", MemoryEngine, "put", ", changes)", ", changes[:1])"
+    ),
+    "nobody is ever suspected": Bug(
+        "health", "suspicions: dead", Roster, "update", "known.heartbeats.suspect_in_s <= 0", "False"
+    ),
+    "a new weight does not count": Bug(
+        "balancing", "balanced: unshared", assignment.Assignment, "renewed", "one.weight is not None", "False"
+    ),
+    "a wish is lost with the membership": Bug(
+        "balancing", "balanced: weight", preferences.PreferenceWriter, "_write", "assigner.keep_preference(", "("
+    ),
+    "uneven loads move nothing": Bug(
+        "balancing", "balanced: overloaded", loads.LoadReporter, "check", "if assigner.known.is_uneven()", "if False"
+    ),
+}  # fmt: skip
+
+
+def violations(plan: Plan) -> list[str]:
+    return [f"{verdict.name}: {kind}" for verdict in run(plan).verdicts for kind in verdict.counts]
+
+
+SLOW = ("a request reaches later leaders", "nobody steps aside for the named successor")
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.slow if name in SLOW or bug.protocol == "balancing" else ())
+        for name, bug in BUGS.items()
+    ],
+)
+def test_a_bug_planted_in_a_recipe_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    bug = BUGS[name]
+    with monkeypatch.context() as patch:
+        bug.plant(patch)
+        plans = (plan_of(bug.protocol, seed) for seed in SEEDS)
+        plan = next((plan for plan in plans if any(one.startswith(bug.violation) for one in violations(plan))), None)
+    assert plan is not None
+    assert not violations(plan), "without the bug, the same seed is fine"
