@@ -72,6 +72,8 @@ class Quorum(Backend):
         self._empty_after = -1  # the number of requests after which all queues were seen empty
         self._reader = QuorumEngine(self._url)
         self._scratch = [Database(len(clocks) + number, clock.wall, constants) for number, clock in enumerate(clocks)]
+        for scratch in self._scratch:
+            scratch.is_measured = False
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         environment, engine = self._environment, QuorumEngine(self._url)
