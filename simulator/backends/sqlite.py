@@ -61,7 +61,6 @@ class Sqlite(Backend):
     wild_faults = ("forget",)
     constants: ClassVar[Choices] = {
         "engines.sqlite.claims.CHECKED_AHEAD": (1, 2),
-        "engines.sqlite.claims.MAX_EXPIRED": (1, 2),
         "engines.sqlite.claims.OLD_TOMBSTONES": (1,),
         "engines.sqlite.compaction.FREE_BYTES": (0,),
         "engines.sqlite.engine.RENEW_BATCH": (1, 2),
@@ -125,7 +124,7 @@ class Sqlite(Backend):
         machine = self._machine
         if not machine.is_in_use:
             return
-        tx = TurnstileTransaction(machine.db, PREFIX, "", machine.uptime(), float, machine.is_alive)
+        tx = TurnstileTransaction(machine.db, PREFIX, "", machine.uptime(), float, machine.is_alive, list)
         machine.db.execute("BEGIN")
         try:
             found = [tx.look(turnstile) for turnstile in self._environment.turnstiles.values()]

@@ -134,10 +134,14 @@ class System(OperatingSystem):
     def liveness_check(self) -> Callable[[str], bool]:
         return self._machine.is_alive
 
-    def dead_processes(self) -> Iterator[str]:
+    def clients(self) -> list[str]:
+        return list(self._machine.lock_files)
+
+    def dead_processes(self, among: list[str] | None) -> Iterator[str]:
         machine = self._machine
-        inboxes = list(machine.lock_files)
-        for inbox in machine.random.sample(inboxes, min(liveness.MAX_STALE_CHECKS, len(inboxes))):
+        if among is None:
+            among = machine.random.sample(self.clients(), min(liveness.MAX_STALE_CHECKS, len(machine.lock_files)))
+        for inbox in among:
             if not machine.is_alive(inbox):
                 yield inbox
                 del machine.lock_files[inbox]

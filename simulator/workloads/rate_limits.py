@@ -53,7 +53,7 @@ class RateLimit(Workload):
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         verdicts = [progress.check(events)]
-        if plan.tame and not plan.has(*EVICTIONS):
+        if plan.tame and not plan.has(*EVICTIONS, "reboot", "power cut"):  # a reboot ends all claims on SQLite
             verdicts.append(check_rate(events, plan.permits[0], plan.ttl_s * (1 - DRIFT)))
         return verdicts
 

@@ -14,7 +14,7 @@ from holdfast.contract import BlockingLink
 from holdfast.engines.memory import MemoryEngine
 from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.errors import Misuse
-from holdfast.model import Change, Claim, Fence, Signal, Snapshot, Turnstile
+from holdfast.model import CHECK, Change, Claim, Fence, Signal, Snapshot, Turnstile
 
 NAMES = ("a", "it's \x00 odd ☃ %_*", "ab")
 TURNSTILES = tuple(
@@ -53,7 +53,9 @@ class Pair:
             except Misuse as refusal:
                 answers.append(str(refusal))
         assert _plain(answers[1]) == _plain(answers[0]), (op, args)
-        assert sorted(self.heard[1]) == sorted(self.heard[0]), (op, args, self.heard)
+        # SQLite stores no TTLs, so it may tell a waiter to ask again where the reference knows that to be needless.
+        needed = [signal for signal in self.heard[1] if signal.kind != CHECK or signal in self.heard[0]]
+        assert sorted(needed) == sorted(self.heard[0]), (op, args, self.heard)
         for heard in self.heard:
             heard.clear()
         return answers[1]

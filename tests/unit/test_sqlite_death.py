@@ -15,12 +15,14 @@ from typing import Any
 import pytest
 
 from holdfast.contract import Request
+from holdfast.engines.sqlite.claims import CHECKED_AHEAD
 from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.engines.sqlite.file import live_folder
+from holdfast.engines.sqlite.links import SqliteLink
 from holdfast.engines.sqlite.liveness import LivenessChecks, LivenessLock
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
-from holdfast.model import CHANGED, NUDGE, Claim, Signal, State, Turnstile
+from holdfast.model import ADMITTED, CHANGED, Claim, Signal, State, Turnstile
 
 LOCK = Turnstile("lock", "x", 1)
 GROUP = Turnstile("group", "g", 1 << 30, announces=True)
@@ -116,10 +118,61 @@ def test_a_waiter_is_told_within_a_blink_that_the_holder_died(path: Path, engine
         assert link.call(engine.enter(LOCK, claim, False), 30.0).state is State.WAITING
         assert link.listen(heard.put, lambda: None)
         kill(process)
-        assert heard.get(timeout=60) == Signal(NUDGE, "mine")  # nobody asks, and the lease goes on for minutes
+        assert heard.get(timeout=60) == Signal(ADMITTED, "mine")  # nobody asks, and the lease goes on for minutes
         (request,) = engine.renew([(LOCK, claim)])
         assert link.call(request, 30.0)["mine"].state is State.ADMITTED
     link.close()
+
+
+def crowd(engine: SqliteEngine, link: SqliteLink, turnstile: Turnstile, count: int) -> None:
+    """Add claims of no process, which only their leases end."""
+    for number in range(count):
+        link.call(engine.enter(turnstile, Claim(f"c{number}", 1, 600.0), False), 30.0)
+
+
+def test_a_dead_holder_behind_many_live_ones_is_not_waited_for(path: Path, engine: SqliteEngine) -> None:
+    link, many = engine.blocking_link(), Turnstile("semaphore", "x", CHECKED_AHEAD + 2)
+    crowd(engine, link, many, CHECKED_AHEAD + 1)
+    with dying_client(engine) as other:
+        other.call(engine.enter(many, Claim("dead", 1, 600.0, other.inbox), False), 30.0)
+    assert link.call(engine.enter(many, Claim("mine", 1, 600.0, link.inbox), True), 30.0).state is State.ADMITTED
+    link.close()
+
+
+def test_a_waiter_notices_the_death_of_a_process_that_attached_the_lease(path: Path, engine: SqliteEngine) -> None:
+    link = engine.blocking_link()
+    heard: queue.SimpleQueue[Signal] = queue.SimpleQueue()
+    link.listen(heard.put, lambda: None)
+    crowd(engine, link, LOCK, 1)
+    link.call(engine.enter(LOCK, Claim("mine", 1, 600.0, link.inbox), False), 30.0)
+    with dying_client(engine) as other:
+        other.call(*engine.renew([(LOCK, Claim("c0", 1, 600.0, other.inbox))]), 30.0)
+    assert heard.get(timeout=60) == Signal(ADMITTED, "mine")
+    link.close()
+
+
+def test_a_client_of_another_namespace_cleans_up_by_the_sizes_of_the_waiters(path: Path, engine: SqliteEngine) -> None:
+    link = engine.blocking_link()
+    with dying_client(engine) as other:
+        other.call(engine.enter(Turnstile("semaphore", "x", 1), Claim("dead", 1, 600.0, other.inbox), False), 30.0)
+        for size in (1, 2):
+            link.call(engine.enter(Turnstile("semaphore", "x", size), Claim(f"of {size}", 1, 600.0), False), 30.0)
+    visitor = SqliteEngine(path, "elsewhere").blocking_link()
+    visitor.call(engine.ping(), 30.0)
+    assert len(link.call(engine.look(Turnstile("semaphore", "x", 2)), 30.0).admitted) == 2
+    visitor.close()
+    link.close()
+
+
+@contextlib.contextmanager
+def dying_client(engine: SqliteEngine) -> Iterator[SqliteLink]:
+    """A client whose lock file is unlocked at the end of the block, as by its death."""
+    link = engine.blocking_link()
+    yield link
+    process: Any = link._process
+    process._liveness_lock.close(remove=False)
+    process._socket.close()
+    process._database.close(30.0)
 
 
 def test_a_watcher_of_a_group_is_told_that_a_member_died(path: Path, engine: SqliteEngine) -> None:

@@ -18,7 +18,7 @@ from holdfast.engines.sqlite.file import live_folder
 from holdfast.engines.sqlite.signals import FULL, PEERS, PER_DATAGRAM, SignalSocket
 from holdfast.errors import Unavailable
 from holdfast.lab.servers import eventually
-from holdfast.model import ADMITTED, CHANGED, WANTED, Claim, Signal, State, Turnstile
+from holdfast.model import ADMITTED, CHANGED, CHECK, WANTED, Claim, Signal, State, Turnstile
 
 LOCK = Turnstile("lock", "x", 1)
 GROUP = Turnstile("group", "g", 1 << 30, announces=True)
@@ -83,6 +83,19 @@ def test_a_crowd_that_is_admitted_at_once_is_told_completely(engine: SqliteEngin
     assert {heard.get(timeout=60).key for _ in crowd} == crowd
     writer.close()
     readers.close()
+
+
+def test_a_waiter_is_told_to_ask_again_by_a_change_and_not_by_its_own_renewal(tmp_path: Path) -> None:
+    engine, semaphore = SqliteEngine(tmp_path / "holdfast.db"), Turnstile("semaphore", "x", 1)
+    link, heard = engine.blocking_link(), list[Signal]()
+    link.listen(heard.append, lambda: None)
+    waiter = Claim("waiter", 1, 36000.0, link.inbox)
+    for claim in (Claim("holder", 1, 3600.0), Claim("gives up", 1, 36000.0), waiter):
+        link.call(engine.enter(semaphore, claim, False), 5.0)
+    link.call(engine.leave(semaphore, "gives up", False), 5.0)
+    link.call(*engine.renew([(semaphore, waiter)]), 5.0)
+    assert heard == [Signal(CHECK, "waiter")]
+    link.close()
 
 
 def test_a_watcher_that_vanished_is_told_no_more(engine: SqliteEngine) -> None:

@@ -10,22 +10,25 @@ a client holds the lock if its token is at most that number.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from ... import model
-from ...contract import TOMBSTONE_S
+from ...contract import TOMBSTONE_S, UNRENEWED_SHARE
 from ...core import turnstile as rule
-from ...model import ClaimStatus, Signal, State
+from ...model import NEVER_S, ClaimStatus, Signal, State
 
-MAX_EXPIRED = 500
-"""How many expired queue entries one operation removes at most. The next operation removes more."""
 CHECKED_AHEAD = 64
-"""A waiting client checks whether the processes ahead of it in a lock's queue have died. It checks at most this many
-entries, from the front of the queue.
+"""How many claims are read to find the processes that are ahead of one. If there are more claims, all clients of the
+file are taken to be ahead, since those are usually far fewer.
 """
 OLD_TOMBSTONES = 64
 """How many outdated tombstones are deleted with each new one. The others have no effect, and go with later ones."""
+
+ATTACHED = "attached"
+"""The kind of a signal that stays within this engine: a claim ahead of the receiver's waiters now belongs to another
+process, which the receiver should watch. The key is that process's inbox, a space, and the turnstile's address.
+"""
 
 Row = tuple[int, int]
 
@@ -35,9 +38,9 @@ SELECT capacity, announces, load, frontier, wanted,
 FROM turnstile WHERE address = ?1
 """
 _RESIZABLE = f"{model.RESIZABLE}:"
-_WAITING = "SELECT token, weight, id, inbox, NULL FROM claim WHERE turnstile = ? AND token > ? ORDER BY token"
+_WAITING = "SELECT token, weight, id, inbox, ends, NULL FROM claim WHERE turnstile = ? AND token > ? ORDER BY token"
 _WAITING_WITH_SIZES = """
-SELECT token, weight, id, inbox,
+SELECT token, weight, id, inbox, ends,
     (SELECT capacity FROM size WHERE size.turnstile = claim.turnstile AND size.token = claim.token)
 FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 """
@@ -63,7 +66,10 @@ class StoredTurnstile(NamedTuple):
 class ClaimsTransaction:
     """A transaction on the SQLite file that changes the queues of locks."""
 
-    __slots__ = ("alive", "check_alive", "db", "inbox", "now", "outbox", "prefix", "tokens_us", "watches")
+    __slots__ = (
+        "_all_others", "alive", "check_alive", "clients", "db", "inbox", "now", "outbox", "prefix", "tokens_us",
+        "watches",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -73,6 +79,7 @@ class ClaimsTransaction:
         now: float,
         tokens_us: Callable[[], float],
         check_alive: Callable[[str], bool],
+        clients: Callable[[], list[str]],
     ) -> None:
         self.db = db
         self.prefix = prefix
@@ -80,6 +87,8 @@ class ClaimsTransaction:
         self.now = now
         self.tokens_us = tokens_us
         self.check_alive = check_alive
+        self.clients = clients
+        self._all_others: list[str] | None = None
         self.alive: dict[str, bool] = {"": True, inbox: True}
         # Messages such as "you now hold the lock", by recipient id. They are sent only after this SQLite
         # transaction has committed.
@@ -103,12 +112,12 @@ class ClaimsTransaction:
         if first_ends is None or first_ends > self.now:
             return stored
         expired: list[Row] = self.db.execute(
-            "SELECT token, weight FROM claim INDEXED BY claim_ends WHERE turnstile = ? AND ends <= ? LIMIT ?",
-            (address, self.now, MAX_EXPIRED),
+            "SELECT token, weight FROM claim INDEXED BY claim_ends WHERE turnstile = ? AND ends <= ?",
+            (address, self.now),
         ).fetchall()
         return self._remove(address, stored, expired)
 
-    def _remove(self, address: str, stored: StoredTurnstile, rows: Iterable[Row]) -> StoredTurnstile | None:
+    def _remove(self, address: str, stored: StoredTurnstile, rows: Sequence[Row]) -> StoredTurnstile | None:
         """Delete the entries ``rows`` from the queue of the lock at ``address``, and grant the lock to the waiting
         clients that can now have it.
         """
@@ -124,28 +133,31 @@ class ClaimsTransaction:
         waiting = db.execute(_WAITING_WITH_SIZES if resizable else _WAITING, (address, frontier))
         admitted: list[tuple[str, str]] = []
         dead: list[int] = []
-        blocked = False
-        for token, weight, claim_id, inbox, size in waiting:
+        blocked: tuple[str, str, float] | None = None
+        for token, weight, claim_id, inbox, ends, size in waiting:
+            if not self._is_alive(inbox):
+                # A dead waiter is neither admitted, nor does it keep out those behind it until its lease ends.
+                dead.append(token)
+                continue
             if resizable:
                 # Use the semaphore size that this waiting client was configured with. Old holdfast versions store no
                 # `size`, so for them just make sure that the requested `weight` permits fit.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
-                blocked = True
+                blocked = inbox, claim_id, ends
                 break
-            if self._is_alive(inbox):
-                # Grant the lock only to a live process. A dead one would hold it until its lease expires.
-                load, frontier = load + weight, token
-                admitted.append((inbox, claim_id))
-            else:
-                dead.append(token)
+            load, frontier = load + weight, token
+            admitted.append((inbox, claim_id))
         waiting.close()
         for token in dead:
             db.execute("DELETE FROM claim WHERE turnstile = ? AND token = ?", (address, token))
+            db.execute("DELETE FROM size WHERE turnstile = ? AND token = ?", (address, token))
         for inbox, claim_id in admitted:
             if blocked:
                 self._signal(inbox, Signal(model.WANTED, claim_id))
             self._signal(inbox, Signal(model.ADMITTED, claim_id))
+        if blocked and (rows or dead or admitted):  # otherwise each renewal would cause the next one
+            self._signal_check(address, frontier, *blocked)
         wanted = frontier if blocked else stored.wanted
         stored = stored._replace(capacity=capacity, load=load, frontier=frontier, wanted=wanted)
         self._signal_changed(address, stored)
@@ -160,7 +172,14 @@ class ClaimsTransaction:
 
     def _is_resizable(self, address: str) -> bool:
         """Return whether a queue belongs to a semaphore whose number of permits can change."""
-        return address.startswith(_RESIZABLE, len(self.prefix))
+        return address.startswith(_RESIZABLE, self._prefix_length(address))
+
+    def _prefix_length(self, address: str) -> int:
+        """Return the length of the namespace's prefix in an address. A dead process is removed from all namespaces."""
+        if address.startswith(self.prefix):
+            return len(self.prefix)
+        digits = address.partition(":")[0]
+        return len(digits) + int(digits) + 2
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
         """Record that a waiting client was configured with the semaphore size ``capacity``. Clients may disagree on the
@@ -197,19 +216,23 @@ class ClaimsTransaction:
             return ClaimStatus(
                 State.ADMITTED, token, token <= stored.wanted or self._first_waiting(address, stored) > 0
             )
-        self.watches.append((address, Signal(model.NUDGE, claim_id), self._other_processes(address, token)))
-        before = self.db.execute(
-            "SELECT token, ends FROM claim WHERE turnstile = ? AND token < ? ORDER BY token DESC LIMIT 1",
-            (address, token),
-        ).fetchone()
-        if before is None:
-            return ClaimStatus(State.WAITING, token)
-        last, ends = before
-        if last <= stored.frontier:
-            (ends,) = self.db.execute(
-                "SELECT min(+ends) FROM claim WHERE turnstile = ? AND token <= ?", (address, stored.frontier)
-            ).fetchone()
-        return ClaimStatus(State.WAITING, token, check_in_s=ends - self.now)
+        self.watches.append((address, Signal(model.NUDGE, claim_id), self._processes_ahead(address, token)))
+        return ClaimStatus(State.WAITING, token, check_in_s=self._check_at(address, stored.frontier, token) - self.now)
+
+    def _check_at(self, address: str, frontier: int, token: int) -> float:
+        """Return when a waiter with n others ahead should ask again: when the nearest expires, or n + 1 holders have.
+
+        Far back in the queue the holders are left out. The signal CHECK tells the waiter when they matter.
+        """
+        ahead: list[tuple[float]] = self.db.execute(
+            "SELECT ends FROM claim WHERE turnstile = ? AND token > ? AND token < ? ORDER BY token DESC LIMIT ?",
+            (address, frontier, token, CHECKED_AHEAD),
+        ).fetchall()
+        ends = ahead[:1]
+        if len(ahead) < CHECKED_AHEAD:
+            nth = "SELECT ends FROM claim WHERE turnstile = ? AND token <= ? ORDER BY +ends LIMIT 1 OFFSET ?"
+            ends += self.db.execute(nth, (address, frontier, len(ahead)))
+        return min(ends, default=(NEVER_S,))[0]
 
     # The following methods find processes that have died, and remove their entries from the lock queues.
 
@@ -219,28 +242,38 @@ class ClaimsTransaction:
             known = self.alive[inbox] = self.check_alive(inbox)
         return known
 
-    def _other_processes(self, address: str, before: int | None) -> list[str]:
-        """Return the ids of other processes that hold or wait for the lock named ``address``.
+    def _processes_in(self, address: str) -> list[str]:
+        """Return the other processes that have a claim in a turnstile."""
+        return self._others(self.db.execute("SELECT DISTINCT inbox FROM claim WHERE turnstile = ?", (address,)))
 
-        If ``before`` is a client's fencing token, include only those queued ahead of that client. In a long queue, only
-        the front part is examined.
-        """
+    def _processes_ahead(self, address: str, token: int) -> list[str]:
+        """Return the other processes that have a claim with a lower token, and in a long queue perhaps more."""
         rows = self.db.execute(
             "SELECT inbox FROM claim WHERE turnstile = ? AND token < ? ORDER BY token LIMIT ?",
-            (address, 1 << 62 if before is None else before, CHECKED_AHEAD if before is not None else MAX_EXPIRED),
-        )
-        return [inbox for (inbox,) in dict.fromkeys(rows) if inbox and inbox != self.inbox]
+            (address, token, CHECKED_AHEAD + 1),
+        ).fetchall()
+        if len(rows) <= CHECKED_AHEAD:
+            return self._others(dict.fromkeys(rows))
+        if self._all_others is None:
+            self._all_others = [inbox for inbox in self.clients() if inbox != self.inbox]
+        return self._all_others
+
+    def _others(self, rows: Iterable[tuple[str]]) -> list[str]:
+        return [inbox for (inbox,) in rows if inbox and inbox != self.inbox]
+
+    def _remove_dead_blockers(self, address: str, stored: StoredTurnstile) -> StoredTurnstile | None:
+        """Remove the dead among the holders and the first waiter. Only those can keep another claim out."""
+        last = self._first_waiting(address, stored) or stored.frontier
+        return self._remove_dead(address, stored, self._processes_ahead(address, last + 1))
 
     def _remove_dead(self, address: str, stored: StoredTurnstile, inboxes: Iterable[str]) -> StoredTurnstile | None:
-        dead = [inbox for inbox in inboxes if not self._is_alive(inbox)]
-        if not dead:
-            return stored
         rows: list[Row] = []
-        for inbox in dead:
-            rows += self.db.execute(
-                "SELECT token, weight FROM claim WHERE turnstile = ? AND inbox = ?", (address, inbox)
-            ).fetchall()
-        return self._remove(address, stored, rows)
+        for inbox in inboxes:
+            if not self._is_alive(inbox):
+                rows += self.db.execute(
+                    "SELECT token, weight FROM claim WHERE turnstile = ? AND inbox = ?", (address, inbox)
+                ).fetchall()
+        return self._remove(address, stored, rows) if rows else stored
 
     # The following methods prepare the notifications that tell clients about changes to their locks.
 
@@ -259,9 +292,23 @@ class ClaimsTransaction:
             self._signal(inbox, Signal(model.WANTED, claim_id))
         return self._update(address, stored._replace(wanted=stored.frontier))
 
+    def _signal_check(self, address: str, frontier: int, inbox: str, claim_id: str, ends: float) -> None:
+        """Tell the first waiter to ask again, if a holder's lease may end before the waiter's next renewal."""
+        # The waiter's TTL is not stored. What is left of it gives a time that is no earlier than that renewal.
+        renewed_by = ends - (ends - self.now) * UNRENEWED_SHARE
+        sooner = "SELECT 1 FROM claim INDEXED BY claim_ends WHERE turnstile = ? AND ends < ? AND token <= ? LIMIT 1"
+        if self.db.execute(sooner, (address, renewed_by, frontier)).fetchone():
+            self._signal(inbox, Signal(model.CHECK, claim_id))
+
+    def _signal_attached(self, address: str, stored: StoredTurnstile, inbox: str) -> None:
+        """Tell the processes that wait at a turnstile that one of its claims now belongs to the process ``inbox``."""
+        waiting = "SELECT DISTINCT inbox FROM claim WHERE turnstile = ? AND token > ? AND inbox != ?"
+        for (other,) in self.db.execute(waiting, (address, stored.frontier, inbox)):
+            self._signal(other, Signal(ATTACHED, f"{inbox} {address}"))
+
     def _signal_changed(self, address: str, stored: StoredTurnstile) -> None:
         if stored.announces:
-            signal = Signal(model.CHANGED, address[len(self.prefix) :])
+            signal = Signal(model.CHANGED, address[self._prefix_length(address) :])
             for (inbox,) in self.db.execute("SELECT inbox FROM watch WHERE turnstile = ?", (address,)):
                 self._signal(inbox, signal)
 

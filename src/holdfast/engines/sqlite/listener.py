@@ -30,6 +30,7 @@ from ...errors import Unavailable
 from ...messages import get_logger
 from ...model import Signal
 from ...thread_queue import ThreadQueue
+from .claims import ATTACHED
 from .signals import FULL, SignalPort
 from .watcher import TICK_S, ProcessWatcher
 
@@ -48,9 +49,14 @@ DATAGRAM_BYTES = 1 << 16
 class SignalListener:
     """Receives notifications about locks from other processes, and passes them to a callback."""
 
-    def __init__(self, watcher: ProcessWatcher, is_closed: Callable[[], bool]) -> None:
+    # `on_dead` gets the watched processes that have died, and the seconds that it may wait for a busy file.
+
+    def __init__(
+        self, watcher: ProcessWatcher, is_closed: Callable[[], bool], on_dead: Callable[[list[str], float], None]
+    ) -> None:
         self.watcher = watcher
         self._is_closed = is_closed
+        self._on_dead = on_dead
         self._socket: SignalPort | None = None
         self._deliver: Deliver | None = None
         self._resync: Callable[[], None] | None = None
@@ -109,7 +115,10 @@ class SignalListener:
     def deliver(self, signal: Signal) -> None:
         """Call the callback that was registered with `bind`, passing it the lock notification ``signal``."""
         deliver = self._deliver
-        if deliver is not None:
+        if signal.kind == ATTACHED:
+            inbox, _, address = signal.key.partition(" ")
+            self.watcher.include(address, inbox)
+        elif deliver is not None:
             if signal.kind == model.ADMITTED:
                 self.watcher.forget(Signal(model.NUDGE, signal.key))
             deliver(signal)
@@ -144,9 +153,9 @@ class SignalListener:
         while self._is_current(receiver) and self.receive(receiver):
             pass
 
-    def _tick(self) -> None:
-        for signal in self.watcher.tick():
-            self.deliver(signal)
+    def _tick(self, wait_s: float) -> None:
+        if dead := self.watcher.tick():
+            self._on_dead(dead, wait_s)
 
     # The next four methods implement `runtimes.threads.SignalReading`: they let a thread that waits for a lock read the
     # notification socket itself.
@@ -248,7 +257,7 @@ class SignalListener:
                             self.interrupt()
                     if not self._paused and (now := monotonic()) >= next_tick:
                         next_tick = now + TICK_S * 0.9
-                        self._tick()
+                        self._tick(TICK_S)
                 except Exception:
                     log.exception("a notification about a lock could not be delivered")
                     time.sleep(TICK_S)
@@ -298,7 +307,7 @@ class SignalListener:
 
         Schedule the next check on the event loop if the client is still waiting.
         """
-        self._tick()
+        self._tick(0.0)
         self._paused = True
         # Keep the timer running only while someone is waiting for a lock. `_paused` must be set before this `if`: a
         # waiter that arrives just too late then sees the flag, and restarts the timer.

@@ -54,6 +54,13 @@ Each check tests the flock on the other process's file. Keeping that file open s
 """
 
 
+def _is_at(path: Path, fd: int) -> bool:
+    try:
+        return os.path.samestat(os.fstat(fd), os.stat(path))
+    except FileNotFoundError:
+        return False
+
+
 class LivenessLock:
     """A locked file that shows other processes that this one is alive. The lock ends with the process."""
 
@@ -72,7 +79,7 @@ class LivenessLock:
         while True:
             fd = os.open(self._path, os.O_RDWR | os.O_CREAT, mode)
             # Try again if another process deleted the new file before this process locked it.
-            if _try_lock(fd, shared=False) and self._is_at_path(fd):
+            if _try_lock(fd, shared=False) and _is_at(self._path, fd):
                 if sys.platform != "win32":
                     give_to_owner(fd, self._path.parent)
                     os.fchmod(fd, mode)  # the umask may have removed permissions that other users need
@@ -80,16 +87,10 @@ class LivenessLock:
             os.close(fd)
             time.sleep(0.001)
 
-    def _is_at_path(self, fd: int) -> bool:
-        try:
-            return os.path.samestat(os.fstat(fd), os.stat(self._path))
-        except FileNotFoundError:
-            return False
-
     @property
     def exists(self) -> bool:
         """Whether the lock file still exists. Without it, other processes cannot tell that this one is alive."""
-        return self._is_at_path(self.fd)
+        return _is_at(self._path, self.fd)
 
     def close(self, *, remove: bool) -> None:
         """Unlock and close the file that shows other processes that this process is alive.
@@ -160,18 +161,32 @@ class LivenessChecks:
         return True
 
 
-def dead_processes(folder: Path) -> Iterator[str]:
-    """Yield the ids of processes that have ended without deleting their lock file in ``folder``."""
-    names = [name for name in os.listdir(folder) if name.endswith(SUFFIX)]
-    for name in random.sample(names, min(MAX_STALE_CHECKS, len(names))):
-        path = folder / name
+def clients(folder: Path) -> list[str]:
+    """Return the ids of all processes that have a lock file in ``folder``, dead or alive."""
+    try:
+        return [name.removesuffix(SUFFIX) for name in os.listdir(folder) if name.endswith(SUFFIX)]
+    except FileNotFoundError:
+        return []
+
+
+def dead_processes(folder: Path, among: list[str] | None = None) -> Iterator[str]:
+    """Yield the ids of processes that have ended without deleting their lock file in ``folder``.
+
+    Only the ids in ``among`` are checked, or a sample of all.
+    """
+    if among is None:
+        found = clients(folder)
+        among = random.sample(found, min(MAX_STALE_CHECKS, len(found)))
+    for inbox in among:
+        path = folder / (inbox + SUFFIX)
         try:
             fd = os.open(path, os.O_RDWR)
         except OSError:
             continue
         try:
-            if _try_lock(fd, shared=False):
-                yield name.removesuffix(SUFFIX)
+            # The file may have been deleted meanwhile, and made anew by a process that was only about to lock it.
+            if _try_lock(fd, shared=False) and _is_at(path, fd):
+                yield inbox
                 # The caller has now cleaned up after the dead process, so its lock file is no longer needed.
                 path.unlink(missing_ok=True)
         finally:

@@ -19,6 +19,7 @@ from ...contract import Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...messages import get_logger
 from ...model import Signal, Turnstile
+from .claims import ATTACHED
 from .database import NO_FILE
 from .listener import SignalListener
 from .signals import SignalPort
@@ -76,7 +77,7 @@ class SqliteProcess:
         self._file = NO_FILE
         self._closed = False
         self._is_alive = system.liveness_check()
-        self.listener = SignalListener(ProcessWatcher(self._is_alive), lambda: self._closed)
+        self.listener = SignalListener(ProcessWatcher(self._is_alive), lambda: self._closed, self._on_dead)
 
     @property
     def lifeline(self) -> int | None:
@@ -143,7 +144,9 @@ class SqliteProcess:
         return reply
 
     def _new_transaction(self, db: sqlite3.Connection) -> TurnstileTransaction:
-        return TurnstileTransaction(db, self._prefix, self.inbox, self._clock(), self._tokens_us, self._is_alive)
+        return TurnstileTransaction(
+            db, self._prefix, self.inbox, self._clock(), self._tokens_us, self._is_alive, self._system.clients
+        )
 
     # The following methods notify other clients after a transaction has ended.
 
@@ -171,7 +174,9 @@ class SqliteProcess:
         """
         for inbox, sent in tx.outbox.items():
             self._send(
-                signal_socket, inbox, [s if s.kind == model.CHANGED else Signal(model.NUDGE, s.key) for s in sent]
+                signal_socket,
+                inbox,
+                [s if s.kind in (model.CHANGED, ATTACHED) else Signal(model.NUDGE, s.key) for s in sent],
             )
 
     def _send(self, signal_socket: SignalPort, inbox: str, sent: Sequence[Signal]) -> bool:
@@ -251,7 +256,7 @@ class SqliteProcess:
                 signal_socket = self._system.signal_port(self.inbox)
                 self._file = self._database.file
                 with contextlib.suppress(Unavailable):
-                    for inbox in self._system.dead_processes():
+                    for inbox in self._system.dead_processes(None):
                         self._clean_up_after(inbox, timeout_s, signal_socket)
             except OSError as error:
                 raise Unavailable(f"{self._folder} cannot be used: {error.strerror}") from error
@@ -285,6 +290,14 @@ class SqliteProcess:
                 )
         for address in list(self._watched):
             self._run(functools.partial(TurnstileTransaction.watch, turnstile_address=address), CLOSE_S, signal_socket)
+
+    def _on_dead(self, inboxes: list[str], timeout_s: float) -> None:
+        """Clean up after dead processes that this client waits for. If that fails, they are reported again."""
+        signal_socket = self._socket
+        if signal_socket is not None:
+            with contextlib.suppress(HoldfastError, OSError):
+                for inbox in self._system.dead_processes(inboxes):
+                    self._clean_up_after(inbox, timeout_s, signal_socket)
 
     def _clean_up_after(self, inbox: str, timeout_s: float, signal_socket: SignalPort) -> None:
         """Release all locks of the dead process whose client id is ``inbox``, and delete the socket on which

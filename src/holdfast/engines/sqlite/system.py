@@ -83,9 +83,16 @@ class OperatingSystem:
         """Return a function that says whether a client is alive. If in doubt, it returns True."""
         return LivenessChecks(self.folder).is_alive
 
-    def dead_processes(self) -> Iterator[str]:
-        """Yield some clients that ended without cleaning up. Each is forgotten when the next one is asked for."""
-        return liveness.dead_processes(self.folder)
+    def clients(self) -> list[str]:
+        """Return the inboxes of all clients that have not cleaned up yet, dead or alive."""
+        return liveness.clients(self.folder)
+
+    def dead_processes(self, among: list[str] | None) -> Iterator[str]:
+        """Yield the clients in ``among``, or in a sample of all, that ended without cleaning up.
+
+        Each is forgotten when the next one is asked for, so the caller must have removed its claims by then.
+        """
+        return liveness.dead_processes(self.folder, among)
 
     def signal_port(self, inbox: str) -> SignalPort:
         """Return the means by which the client ``inbox`` sends and receives signals."""

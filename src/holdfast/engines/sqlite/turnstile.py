@@ -35,7 +35,7 @@ class TurnstileTransaction(ClaimsTransaction):
             if known is not None:
                 return self._status(address, stored, known[0], claim.id)
             if not self._fits(address, stored, claim.weight, turnstile.capacity):
-                stored = self._remove_dead(address, stored, self._other_processes(address, stored.frontier + 1))
+                stored = self._remove_dead_blockers(address, stored)
         weight, capacity = claim.weight, turnstile.capacity
         fits = weight <= capacity if stored is None else self._fits(address, stored, weight, capacity)
         if nowait and not fits:
@@ -91,11 +91,9 @@ class TurnstileTransaction(ClaimsTransaction):
         address = self.prefix + turnstile.address
         stored = self._sweep(address)
         if stored is not None:
-            stored = self._remove_dead(address, stored, self._other_processes(address, None))
+            stored = self._remove_dead(address, stored, self._processes_in(address))
         if turnstile.announces:
-            self.watches.append(
-                (address, Signal(model.CHANGED, turnstile.address), self._other_processes(address, None))
-            )
+            self.watches.append((address, Signal(model.CHANGED, turnstile.address), self._processes_in(address)))
         if stored is None:
             return Snapshot(turnstile.kind, turnstile.name, 0)
         views = tuple(
@@ -150,7 +148,7 @@ class TurnstileTransaction(ClaimsTransaction):
         """Notify this client from now on whenever another client joins or leaves the queue of a lock."""
         address = self.prefix + turnstile_address
         self.db.execute("INSERT OR IGNORE INTO watch VALUES (?, ?)", (address, self.inbox))
-        self.watches.append((address, Signal(model.CHANGED, turnstile_address), self._other_processes(address, None)))
+        self.watches.append((address, Signal(model.CHANGED, turnstile_address), self._processes_in(address)))
 
     def unwatch(self, turnstile_address: str, inbox: str) -> None:
         self.db.execute("DELETE FROM watch WHERE turnstile = ? AND inbox = ?", (self.prefix + turnstile_address, inbox))
@@ -185,13 +183,15 @@ class TurnstileTransaction(ClaimsTransaction):
             "UPDATE claim SET ends = ?, inbox = ? WHERE turnstile = ? AND token = ?",
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
+        if claim.inbox and claim.inbox != inbox:
+            self._signal_attached(address, stored, claim.inbox)
         if claim.inbox == self.inbox:
             # We are renewing a lease that may have been handed to us by another process, whose id is `inbox`.
             # Treat that process as alive even if it has exited. Its other leases could otherwise be deleted as
             # abandoned before we take them over.
             self.alive[inbox] = True
         if token > stored.frontier:
-            stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
+            stored = self._remove_dead_blockers(address, stored) or stored
             if self._is_resizable(address):
                 # Older holdfast versions that share this database may leave clients waiting although permits are free.
                 # Grant those permits now: `_remove` does so even with nothing to remove.
