@@ -113,7 +113,8 @@ class Documents(Backend):
     def queues(self) -> Iterator[Snapshot]:
         for address, turnstile in self._environment.turnstiles.items():
             fields = self._fields("queue", address)
-            claims = tuple(self._view(claim) for claim in fields.get("claims", ()))
+            stored = fields.get("claims", ())
+            claims = tuple(map(self._view, stored, self.server.remaining_s(stored)))
             yield Snapshot(turnstile.kind, turnstile.name, fields.get("capacity", 0), claims)
 
     def cell(self, name: str) -> bytes | None:
@@ -124,7 +125,7 @@ class Documents(Backend):
         document = self.server.store.read(key_of(kind, "", name), 0.0)
         return {} if document is None else json.loads(document.text)
 
-    def _view(self, claim: dict[str, Any]) -> ClaimView:
+    def _view(self, claim: dict[str, Any], remaining_s: float) -> ClaimView:
         return ClaimView(
             claim["id"],
             claim["token"],
@@ -133,5 +134,5 @@ class Documents(Backend):
             claim["owner"],
             base64.b64decode(claim.get("payload", "")),
             self.server.clock.wall() - claim["since"],
-            self.server.remaining_s(claim),
+            remaining_s,
         )

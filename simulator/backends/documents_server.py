@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from holdfast.engines.document.steps import Call
@@ -44,6 +44,7 @@ class DocumentServer:
         self._scheduler = scheduler
         self._ids = itertools.count()
         self._renewed_at: dict[tuple[str, int, int], float] = {}
+        self._entered_at: dict[str, float] = {}
         self._blocked: dict[Reply, Call] = {}
 
     def new_id(self) -> str:
@@ -65,12 +66,23 @@ class DocumentServer:
             if call.method == "write" and result and call.args[0].startswith("queue."):
                 for claim in json.loads(call.args[1]).get("claims", ()):
                     self._renewed_at.setdefault(_renewal(claim), self._scheduler.now)
+                    self._entered_at.setdefault(claim["id"], self._scheduler.now)
             if call.method in ("write", "delete") and result:
                 self._answer_changed()
 
-    def remaining_s(self, claim: Mapping[str, Any]) -> float:
-        """Return how long a stored claim has left in true time, counted from the write of its last renewal."""
-        return float(self._renewed_at[_renewal(claim)] + claim["ttl"] - self._scheduler.now)
+    def remaining_s(self, claims: Sequence[Mapping[str, Any]]) -> list[float]:
+        """Return how long each claim of a queue has left in true time, counted from the write of its last renewal.
+
+        In a store without a clock, an expired claim stands until the first waiter has watched it for a whole TTL.
+        """
+        now = self._scheduler.now
+        left = [self._renewed_at[_renewal(claim)] + claim["ttl"] - now for claim in claims]
+        first = next((at for at, claim in enumerate(claims) if left[at] > 0 and not claim.get("admitted")), 0)
+        if not self.features.tells_time:
+            for at in range(first):
+                if now < self._entered_at[claims[first]["id"]] + claims[at]["ttl"]:
+                    left[at] = max(left[at], 1e-9)
+        return left
 
     def _changed(self, call: Call) -> dict[str, Document | None]:
         versions = {call.args[0]: call.args[1]} if call.method == "wait" else call.args[0]

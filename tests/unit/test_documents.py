@@ -29,7 +29,7 @@ from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.timing import StoreClock
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.lab.servers import eventually
-from holdfast.model import ADMITTED, Change, Claim, Fence, Signal, State, Turnstile
+from holdfast.model import ADMITTED, CHECK, NEVER_S, Change, Claim, Fence, Signal, State, Turnstile
 
 # -- replies that were lost
 
@@ -599,3 +599,33 @@ def test_background_work_that_outlasts_its_client_does_not_use_the_store_again()
     store.calls.clear()
     link._run_in_background(link.operations.receive(LOCK, None))
     assert not store.calls
+
+
+# -- polling
+
+
+@pytest.mark.parametrize("how", ["expired", "detached"])
+def test_a_queue_is_no_longer_polled_for_a_claim_that_ended_without_a_release(how: str) -> None:
+    one = Machine(MemoryStore(tells_time=False, waits=False))
+    one.enter("a")
+    assert one.client.news.next_at() < NEVER_S
+    if how == "expired":
+        one.now += 11
+    else:
+        one.call(*one.engine.renew([(LOCK, one.claim("a")._replace(inbox=""))]))
+    one._run(one.client.look(LOCK, one.now + 1))
+    assert one.client.news.next_at() == NEVER_S
+
+
+def test_a_waiter_that_becomes_the_first_is_told_once_to_ask_before_the_holders_lease_ends() -> None:
+    store = MemoryStore(tells_time=False, waits=False)
+    holder, ahead, waiter = Machine(store), Machine(store), Machine(store)
+    heard: list[Signal] = []
+    waiter.client.news.deliver = heard.append
+    holder.call(holder.engine.enter(LOCK, holder.claim("a", 1.0), False))
+    ahead.enter("b")
+    waiter.enter("c")
+    ahead.leave("b")
+    for _ in range(2):
+        waiter._run(waiter.client.look(LOCK, waiter.now + 1))
+    assert heard == [Signal(CHECK, "c")]

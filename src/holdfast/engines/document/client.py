@@ -38,10 +38,17 @@ class DocumentClient:
 
     def __init__(self, environment: Environment, namespace: str, inbox: str, nudge: Callable[[float], None]) -> None:
         self.inbox = inbox
-        self.news = News(environment.clock, environment.random, woken=environment.waits, nudge=nudge)
         self._clock = environment.clock
         self._namespace = namespace
         self._documents = Documents(environment, inbox)
+        self.news = News(
+            environment.clock,
+            lambda: self._documents.timing.moment().now,
+            environment.random,
+            inbox=inbox,
+            woken=environment.waits,
+            nudge=nudge,
+        )
         self._queues = QueueCache()
         self._unused = UnusedQueues(self._documents, environment.clock, nudge)
         self.turns = WriteTurns(environment.clock)

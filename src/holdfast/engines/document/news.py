@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from ... import model
-from ...contract import Deliver
+from ...contract import UNRENEWED_SHARE, Deliver
 from ...model import NEVER_S, ClaimStatus, Signal, State, Turnstile
-from ..common.queue_change import ClaimQueue
+from ..common.queue_change import ClaimQueue, QueueEntry
 
 GROWTH = 0.25
 """A client that waits for a lock polls less and less often. The pause between polls is this fraction of the time since
@@ -44,6 +44,9 @@ safeguard against lost events.
 WATCHED_S = 1.0
 """How often a client polls the member list of a watched group of processes, as an interval in seconds."""
 
+LATE_SHARE = 0.002
+"""By how much of its TTL a waiter may ask too late without being signalled. Estimates of one time vary a little."""
+
 HELD_LOOKS_PER_S = 5.0
 """The maximum number of polls per second that a client makes for all its held locks together."""
 
@@ -57,6 +60,8 @@ class _WatchedClaim:
 
     admitted: bool
     wanted: bool
+    check_at: float = NEVER_S
+    """When the client of a waiting claim will ask for its status, because a claim ahead may have expired."""
 
 
 @dataclass(slots=True)
@@ -132,10 +137,18 @@ class News:
     It decides when the client re-reads the queues of its locks, and notifies the client of any changes.
     """
 
-    # `clock` returns the time in seconds, and `random` returns a number from 0 to 1.
+    # `clock` returns the time in seconds, `queue_time` the time by which claims expire, and `random` a number from 0
+    # to 1.
 
     def __init__(
-        self, clock: Callable[[], float], random: Callable[[], float], *, woken: bool, nudge: Callable[[float], None]
+        self,
+        clock: Callable[[], float],
+        queue_time: Callable[[], float],
+        random: Callable[[], float],
+        *,
+        inbox: str,
+        woken: bool,
+        nudge: Callable[[float], None],
     ) -> None:
         self.deliver: Deliver | None = None
         self.line: WakingLine | None = None
@@ -149,7 +162,9 @@ class News:
         that a database request takes.
         """
         self._clock = clock
+        self._queue_time = queue_time
         self._random = random
+        self._inbox = inbox
         # Whether the store can wake clients that wait for a lock. If so, they need to poll less often.
         self._woken = woken
         # A callback that schedules a poll: `nudge(at)` makes the client read the database again by the time `at`.
@@ -170,14 +185,22 @@ class News:
         ``statuses`` maps the id of each entry to its current status, and ``queue`` is the queue as it was last read.
         """
         new = {id: status for id, status in statuses.items() if status.token and id not in self._address_of}
-        if not new:
+        if new:
+            self._queues.setdefault(turnstile.address, _Watched(turnstile, moved_at=self._clock()))
+        watched = self._queues.get(turnstile.address)
+        if watched is None:
             return
-        watched = self._queues.setdefault(turnstile.address, _Watched(turnstile, moved_at=self._clock()))
         for id, status in new.items():
             self._address_of[id] = turnstile.address
             admitted, wanted = (Signal(kind, id) in self._early for kind in (model.ADMITTED, model.WANTED))
             watched.places[id] = _WatchedClaim(admitted or status.state is State.ADMITTED, wanted or status.wanted)
-        self.observe(turnstile, queue)
+        for id, status in statuses.items():
+            if status.state is State.WAITING and (place := watched.places.get(id)) is not None:
+                place.check_at = self._clock() + status.check_in_s
+        if new:
+            self.observe(turnstile, queue)
+        elif queue is not None:
+            self._hasten(watched, queue)
 
     def remove(self, turnstile: Turnstile, claim_id: str) -> None:
         """Stop notifying this client of changes to a lock that it has released."""
@@ -305,13 +328,15 @@ class News:
             return
         for claim_id, place in list(watched.places.items()):
             entry = None if queue is None else queue.claims.get(claim_id)
-            if entry is None:
+            if entry is None or self._is_given_up(entry):
                 self._forget(watched, claim_id)
             elif entry.admitted:
                 if entry.wanted:
                     self.hear(Signal(model.WANTED, claim_id))
                 if not place.admitted:
                     self.hear(Signal(model.ADMITTED, claim_id))
+        if queue is not None:
+            self._hasten(watched, queue)
         if watched.members is not None and (members := _members(queue)) != watched.members:
             watched.members = members
             self._tell(Signal(model.CHANGED, turnstile.address))
@@ -319,6 +344,25 @@ class News:
             self._plan(watched, queue)
         else:
             self._drop_unused(watched)
+
+    def _is_given_up(self, entry: QueueEntry) -> bool:
+        """Return whether a claim has expired or was detached. The client sends no `leave` for either."""
+        return entry.ends_at <= self._queue_time() or entry.claim.inbox != self._inbox
+
+    def _hasten(self, watched: _Watched, queue: ClaimQueue) -> None:
+        """Signal the first waiter, if it is this client's and a holder's lease ends before it would ask again."""
+        ends_at = NEVER_S
+        for claim_id, entry in queue.claims.items():
+            if entry.admitted:
+                ends_at = min(ends_at, entry.ends_at)
+                continue
+            if (place := watched.places.get(claim_id)) is not None:
+                ttl_s, left_s = entry.claim.ttl_s, ends_at - self._queue_time()
+                check_at = self._clock() + left_s
+                if left_s < ttl_s * (1 - UNRENEWED_SHARE) and check_at < place.check_at - ttl_s * LATE_SHARE:
+                    place.check_at = check_at
+                    self._tell(Signal(model.CHECK, claim_id))
+            return
 
     def hear(self, signal: Signal) -> None:
         """Deliver a notification, such as "lock granted", to the code that waits for it.
@@ -338,6 +382,8 @@ class News:
             self._tell(signal)
         elif signal.kind == model.ADMITTED and not place.admitted:
             place.admitted = True
+            self._tell(signal)
+        elif signal.kind == model.CHECK and not place.admitted:
             self._tell(signal)
 
     def _tell(self, signal: Signal) -> None:
