@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import multiprocessing
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
 from peer import OLDER_RELEASE, Peer
 
 import holdfast
+from holdfast.clock import monotonic
 from holdfast.engines.postgres import connection
 from holdfast.engines.postgres.errors import grants
+from holdfast.engines.postgres.links import connect_for_calls
+from holdfast.engines.postgres.schema import is_current
+from holdfast.engines.postgres.system import REAL
+from holdfast.engines.postgres.target import Postgres
 from holdfast.errors import Misuse, Unavailable, Unsupported
 from holdfast.lab.servers.postgres import PostgresServer
 
@@ -140,6 +146,20 @@ def test_the_owner_extends_a_schema_of_the_first_release_so_that_semaphores_can_
         older.do("return_permit")
     finally:
         older.close()
+
+
+def test_only_the_owner_replaces_outdated_functions_and_the_others_keep_their_turn_locks(
+    database: str, stranger: str, run: Callable[[str], Any]
+) -> None:
+    def connect(url: str) -> tuple[bool, bool]:
+        with closing(connect_for_calls(Postgres(url), REAL, monotonic() + 60)) as opened:
+            return opened.has_turns, run(f"SELECT {is_current('holdfast')}")[0][0]
+
+    take(database)
+    run(grants("holdfast", "stranger").partition("may run: ")[2])
+    run("DROP FUNCTION holdfast.revision_3")
+    assert connect(stranger) == (True, False)
+    assert connect(database) == (True, True)
 
 
 def test_a_server_too_old_is_refused_and_told_which_is_needed(database: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,11 +4,53 @@
 --
 -- Do not change the names or arguments of these functions, because clients of holdfast's first release call them too. A
 -- schema created by that release lacks the column claim.capacity and the file turns.sql, and its functions refuse a
--- different capacity. The first newer client that owns such a schema upgrades it. It adds the column and installs this
--- file and turns.sql (see `extension` in schema.py).
+-- different capacity. The first newer client that owns an outdated schema upgrades it. It adds the column and installs
+-- this file and turns.sql (see `extension` in schema.py). After a change of either, raise the number
+-- of the function `revision_3`.
+
+-- Return the status of the claim with the token `p_token`, as four numbers separated by spaces:
+--   1. the state: 1 for admitted, 2 for waiting
+--   2. the token
+--   3. 1 if the claim is admitted and another client wants the lock, otherwise 0
+--   4. in how many microseconds to check again, because a claim ahead may have expired by then; -1 means never
+-- Other functions reply in the same format, with three more states: 3 for busy, 4 for a claim that no longer exists,
+-- and 5 for a claim that a tombstone refuses.
+--
+-- A waiter with n waiters ahead of it checks when the nearest of them expires, or when n + 1 holders have expired.
+-- The latter means sorting the holders, so only the first 16 waiters get it. `settle` tells the others in time.
+CREATE OR REPLACE FUNCTION @schema@.standing(s @schema@.turnstile, p_token bigint, now bigint) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+  before record;
+  until bigint;
+  ahead bigint;
+BEGIN
+  IF p_token <= s.frontier THEN
+    RETURN '1 ' || p_token || CASE WHEN s.waiting > 0 OR p_token <= s.wanted THEN ' 1 -1' ELSE ' 0 -1' END;
+  END IF;
+  SELECT token, ends INTO before FROM @schema@.claim
+    WHERE turnstile = s.id AND token < p_token AND token >= s.first ORDER BY token DESC LIMIT 1;
+  IF NOT FOUND THEN RETURN '2 ' || p_token || ' 0 -1'; END IF;
+  until := before.ends;
+  IF s.admitted > 1 THEN
+    SELECT count(*) INTO ahead FROM (
+      SELECT FROM @schema@.claim WHERE turnstile = s.id AND token > s.frontier AND token < p_token
+      ORDER BY token LIMIT 16
+    ) few;
+    IF ahead < least(s.admitted, 16) THEN
+      SELECT least(until, ends) INTO until FROM @schema@.claim
+        WHERE turnstile = s.id AND token >= s.first AND token <= s.frontier ORDER BY ends OFFSET ahead LIMIT 1;
+    END IF;
+  END IF;
+  IF s.tied THEN until := least(until, now + 500000); END IF;  -- a connection may close at any time
+  RETURN '2 ' || p_token || ' 0 ' || greatest(0, until - now);
+END $$;
 
 -- Admit the waiting claims that now fit, in token order, and notify their clients. Call this after removing a claim.
 -- The notification starts with 'b' if others are still waiting, and otherwise with 'a'.
+--
+-- The waiter that is then the first gets 'c', which makes it check again, if a holder's lease ends before its own
+-- renewal is due. 0.6 is UNRENEWED_SHARE of contract.py.
 --
 -- Each waiting claim is fetched by its own query. With one query for all, the planner might sort the whole queue.
 CREATE OR REPLACE FUNCTION @schema@.settle(s @schema@.turnstile) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
@@ -16,12 +58,13 @@ DECLARE
   c record;
   before bigint := s.frontier;
   count bigint := 0;
+  due bigint;
   inboxes text[] := '{}';
   ids bytea[] := '{}';
 BEGIN
   LOOP
-    SELECT token, weight, id, inbox, coalesce(capacity, greatest(s.capacity, weight)) AS capacity INTO c FROM @schema@.claim
-      WHERE turnstile = s.id AND token > s.frontier ORDER BY token LIMIT 1;
+    SELECT token, weight, id, inbox, ends, ttl, coalesce(capacity, greatest(s.capacity, weight)) AS capacity INTO c
+      FROM @schema@.claim WHERE turnstile = s.id AND token > s.frontier ORDER BY token LIMIT 1;
     EXIT WHEN NOT FOUND OR s.load + c.weight > c.capacity;
     s.load := s.load + c.weight;
     s.admitted := s.admitted + 1;
@@ -39,6 +82,11 @@ BEGIN
   IF s.waiting > 0 THEN
     s.wanted := s.frontier;
     IF s.told >= before OR s.admitted = count THEN s.told := s.frontier; END IF;
+    due := c.ends - c.ttl * 0.6;
+    IF s.next_end < due AND c.inbox <> '' THEN
+      PERFORM pg_notify('holdfast_' || ltrim(c.inbox, '+'), 'c' || encode(c.id, 'hex')) FROM @schema@.claim
+        WHERE turnstile = s.id AND token >= s.first AND token <= s.frontier AND ends < due LIMIT 1;
+    END IF;
   END IF;
   IF s.channel <> '' THEN PERFORM pg_notify(s.channel, ''); END IF;
   RETURN s;
@@ -83,7 +131,7 @@ BEGIN
       frontier = CASE WHEN waiting > 0 THEN frontier ELSE greatest(last + 1, now) END,
       wanted = CASE WHEN waiting > 0 THEN frontier ELSE wanted END,
       next_end = CASE WHEN waiting > 0 THEN least(next_end, now + p_ttl) ELSE now + p_ttl END,
-      since = CASE WHEN waiting > 0 THEN tail_end ELSE now END,
+      since = CASE WHEN waiting = 0 THEN now WHEN waiting < least(admitted, 16) THEN next_end ELSE tail_end END,
       tail_end = now + p_ttl, tied = p_tied, ttl = p_ttl,
       alone = CASE WHEN waiting > 0 THEN NULL ELSE p_id END, inbox = p_inbox, owner = p_owner, payload = p_payload
     WHERE address = p_address AND buried <= now AND touched < now + 1000000 AND (
@@ -146,7 +194,7 @@ BEGIN
     s.load := s.load + p_weight;
     s.frontier := token;
   ELSE
-    look_at := CASE WHEN s.waiting = 0 THEN s.next_end ELSE s.tail_end END;
+    look_at := CASE WHEN s.waiting = 0 OR s.waiting < least(s.admitted, 16) THEN s.next_end ELSE s.tail_end END;
     s.waiting := s.waiting + 1;
     IF s.told < s.frontier THEN s := @schema@.want(s); END IF;
     s.wanted := s.frontier;

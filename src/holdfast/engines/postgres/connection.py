@@ -21,7 +21,7 @@ from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from . import errors
 from .connecting import libpq_connection
-from .schema import LOCK_KEY, OLDEST_SERVER, PREPARED, TURNS, Statement, extension, is_current, script
+from .schema import LOCK_KEY, OLDEST_SERVER, PREPARED, TURNS, Statement, extension, has_turns, is_current, script
 from .system import System
 from .target import Postgres
 
@@ -157,7 +157,7 @@ class PostgresConnection:
             raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
         if exists == b"t" and current != b"t":
             self.query(extension(schema), until)
-            (found,) = self.query(f"SELECT {is_current(schema)}", until)
+            (found,) = self.query(f"SELECT {has_turns(schema)}", until)
             self.has_turns = found.get_value(0, 0) == b"t"
 
     def prepare(self, until: float) -> None:

@@ -37,6 +37,8 @@ It returns whether the connection goes through a pooler such as PgBouncer. If ``
 test notification there, so that the caller can check that notifications arrive.
 """
 
+_KINDS = {"a": (model.ADMITTED,), "b": (model.WANTED, model.ADMITTED), "c": (model.CHECK,), "w": (model.WANTED,)}
+
 
 def signals_of(payload: str, address: str | None) -> list[Signal]:
     """Parse the ``payload`` of a PostgreSQL NOTIFY message into a list of lock notifications, such
@@ -50,8 +52,7 @@ def signals_of(payload: str, address: str | None) -> list[Signal]:
         key = bytes.fromhex(payload[1:]).decode()
     except ValueError:  # The payload is not in holdfast's format, so some other program sent this notification.
         return []
-    kinds = {"a": [model.ADMITTED], "b": [model.WANTED, model.ADMITTED], "w": [model.WANTED]}.get(payload[:1], [])
-    return [Signal(kind, key) for kind in kinds]
+    return [Signal(kind, key) for kind in _KINDS.get(payload[:1], ())]
 
 
 class PostgresListener:

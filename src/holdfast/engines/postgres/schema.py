@@ -159,15 +159,16 @@ def script(schema: str) -> bytes:
 
 def is_current(schema: str) -> str:
     """Return an SQL expression that is true if the schema has all columns and functions of this release."""
-    # Schemas from older versions of holdfast lack two things, so test for both. One is the column needed to resize a
-    # semaphore. The other is the most recently added stored function.
-    return f"({_has_sizes(schema)} AND pg_catalog.to_regprocedure('\"{schema}\".{_NEWEST}') IS NOT NULL)"
+    return _has(schema, "revision_3()")
 
 
-_NEWEST = "pass_on(bytea,bytea,boolean,bigint,bigint,bigint)"
-"""The signature of the newest stored function in holdfast's schema. A database that lacks this
-function has an outdated schema.
-"""
+def has_turns(schema: str) -> str:
+    """Return an SQL expression that is true if the schema has the functions that `TURNS` call, of whichever release."""
+    return _has(schema, "pass_on(bytea,bytea,boolean,bigint,bigint,bigint)")
+
+
+def _has(schema: str, function: str) -> str:
+    return f"({_has_sizes(schema)} AND pg_catalog.to_regprocedure('\"{schema}\".{function}') IS NOT NULL)"
 
 
 def _has_sizes(schema: str) -> str:

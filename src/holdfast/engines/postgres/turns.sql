@@ -12,10 +12,14 @@
 --
 -- The key of a claim's turn lock is: token XOR (the turnstile's id << 51). PostgreSQL writes XOR as #.
 
--- Switch the next claim after the token `p_token` from waiting on a turn lock to being woken by NOTIFY.
+-- Call this when the waiter with the token `p_token` has gone. Switch the next claim from waiting on a turn lock to
+-- being woken by NOTIFY. It now follows another claim, so also tell it to check again as `settle` does.
 CREATE OR REPLACE FUNCTION @schema@.notify_next(p_turnstile bigint, p_token bigint) RETURNS void LANGUAGE sql AS $$
   UPDATE @schema@.claim SET inbox = ltrim(inbox, '+') WHERE turnstile = p_turnstile AND left(inbox, 1) = '+'
-    AND token = (SELECT token FROM @schema@.claim WHERE turnstile = p_turnstile AND token > p_token ORDER BY token LIMIT 1)
+    AND token = (SELECT token FROM @schema@.claim WHERE turnstile = p_turnstile AND token > p_token ORDER BY token LIMIT 1);
+  SELECT pg_notify('holdfast_' || c.inbox, 'c' || encode(c.id, 'hex')) FROM @schema@.turnstile t, (
+    SELECT * FROM @schema@.claim WHERE turnstile = p_turnstile AND token > p_token ORDER BY token LIMIT 1
+  ) c WHERE t.id = p_turnstile AND t.next_end < c.ends - c.ttl * 0.6 AND c.inbox <> ''
 $$;
 
 -- Return the token of an existing claim whose client has retried `enter`. Also switch the claim to NOTIFY, because the
@@ -50,9 +54,9 @@ BEGIN
       PERFORM @schema@.notify_next(s.id, c.token);
     END IF;
   END LOOP;
-  s.tail_end := s.next_end;
   SELECT coalesce(min(ends), 0), coalesce(min(token), 0), coalesce(bool_or(tied), false)
     INTO s.next_end, s.first, s.tied FROM @schema@.claim WHERE turnstile = s.id;
+  s.tail_end := s.next_end;
   IF went THEN s := @schema@.settle(s); END IF;
   PERFORM @schema@.save(s);
   RETURN s;
@@ -231,3 +235,6 @@ BEGIN
   END IF;
   RETURN @schema@.leave(p_address, p_id, p_bury, p_stone);
 END $$;
+
+-- Nobody calls this function. Its name tells clients that the schema has the functions of this file and admission.sql.
+CREATE OR REPLACE FUNCTION @schema@.revision_3() RETURNS void LANGUAGE sql AS '';

@@ -145,33 +145,6 @@ BEGIN
   WHERE address = s.address;
 END $$;
 
--- Return the status of the claim with the token `p_token`, as four numbers separated by spaces:
---   1. the state: 1 for admitted, 2 for waiting
---   2. the token
---   3. 1 if the claim is admitted and another client wants the lock, otherwise 0
---   4. in how many microseconds to check again, because a claim ahead may have expired by then; -1 means never
--- Other functions reply in the same format, with three more states: 3 for busy, 4 for a claim that no longer exists,
--- and 5 for a claim that a tombstone refuses.
-CREATE FUNCTION @schema@.standing(s @schema@.turnstile, p_token bigint, now bigint) RETURNS text LANGUAGE plpgsql AS $$
-DECLARE
-  before record;
-  until bigint;
-BEGIN
-  IF p_token <= s.frontier THEN
-    RETURN '1 ' || p_token || CASE WHEN s.waiting > 0 OR p_token <= s.wanted THEN ' 1 -1' ELSE ' 0 -1' END;
-  END IF;
-  SELECT token, ends INTO before FROM @schema@.claim
-    WHERE turnstile = s.id AND token < p_token AND token >= s.first ORDER BY token DESC LIMIT 1;
-  IF NOT FOUND THEN RETURN '2 ' || p_token || ' 0 -1'; END IF;
-  until := before.ends;
-  IF before.token <= s.frontier AND s.admitted > 1 THEN
-    SELECT min(ends) INTO until FROM @schema@.claim
-      WHERE turnstile = s.id AND token >= s.first AND token <= s.frontier;
-  END IF;
-  IF s.tied THEN until := least(until, now + 500000); END IF;  -- a connection may close at any time
-  RETURN '2 ' || p_token || ' 0 ' || greatest(0, until - now);
-END $$;
-
 -- Renew the leases of several claims, and return the status of each in the format of `standing`. Callers must pass the
 -- addresses in ascending order, so that concurrent calls cannot deadlock.
 CREATE FUNCTION @schema@.renew(p_addresses bytea[], p_ids bytea[], p_ttls bigint[], p_inboxes text[]) RETURNS text
