@@ -10,7 +10,7 @@ from typing import NamedTuple
 from .backends.base import Backend
 from .backends.documents import Documents
 from .backends.memory import Memory
-from .backends.postgres import Postgres
+from .backends.postgres import Postgres, PostgresWithTurns, TiedPostgres
 from .backends.quorum import Quorum
 from .backends.redis import Redis, RedisLayout1
 from .backends.sqlite import Sqlite
@@ -22,6 +22,7 @@ from .workloads.balancing import Balancing
 from .workloads.base import Workload
 from .workloads.cell_entries import CellEntries
 from .workloads.cells import Cells
+from .workloads.contention import Contention
 from .workloads.detaching import Detaching
 from .workloads.elections import Election
 from .workloads.groups import Group
@@ -93,6 +94,8 @@ KINDS: dict[str, Kind] = {
     for workload in RECIPES
     if workload.runs_on(backend.capabilities)
 } | {kind.workload.protocol: kind for kind in STORES}
+KINDS["contention@postgres"] = Kind(Contention, PostgresWithTurns)
+KINDS |= {f"{one.protocol}@{TiedPostgres.name}": Kind(one, TiedPostgres) for one in (Lock, Semaphore, Election, Group)}
 
 PROTOCOLS = tuple(KINDS)
 WORKLOADS = tuple(dict.fromkeys(kind.workload.protocol for kind in KINDS.values()))

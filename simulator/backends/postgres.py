@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from random import Random
 from typing import Any, ClassVar, TypeVar
 
 from holdfast.contract import Request
-from holdfast.engines.postgres import signals
+from holdfast.engines.postgres import cleanup, signals
 from holdfast.engines.postgres.connection import ERROR
 from holdfast.engines.postgres.engine import CAPABILITIES, PostgresEngine
 from holdfast.engines.postgres.schema import rows_of
 from holdfast.engines.postgres.target import SCHEMA
+from holdfast.lab.checkers import Verdict
 from holdfast.model import Snapshot
 
 from ..checks.peace import ORDERED_TRIPS, TRIPS
 from ..clocks import Clock
 from ..environment import Environment
-from ..plan import Fault
+from ..evictor import EVICTIONS
+from ..plan import Fault, Plan
 from ..scheduler import Process
 from . import real_postgres
 from .base import Heal, nothing
@@ -62,6 +65,8 @@ class Postgres(SingleServer):
     capabilities = CAPABILITIES
     faults = ("halt", "bounce", "crash", "step back", "hang up", "deadlocks")
     wild_faults = ("forget", "failover", "failover", "server drift", "server leap")
+    urls: ClassVar[tuple[str, ...]] = (*[DIRECT] * 8, POOLED, POLLING)
+    asyncio_shares: ClassVar[tuple[float, ...]] = (0.0, 0.0, 0.3, 1.0)
     constants: ClassVar = {
         "engines.common.connection_pool.IDLE_S": (0.0, 0.1),
         "engines.postgres.cleanup.AGAIN_S": (0.01,),
@@ -82,6 +87,12 @@ class Postgres(SingleServer):
     def require(cls) -> None:
         real_postgres.require()
 
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Set the clock back by an hour only once if rows may be deleted. Tokens rise only under that condition."""
+        hours = [fault for fault in plan.faults if fault.kind == "step back" and fault.size <= -cleanup.IDLE_S]
+        return plan.but(faults=tuple(fault for fault in plan.faults if not (plan.idle_until and fault in hours[1:])))
+
     def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
         self.real = real_postgres.real_postgres()
@@ -92,15 +103,16 @@ class Postgres(SingleServer):
         self.deadlocks = 0.0
         for (route,) in (*environment.request_routes, *environment.reply_routes):
             route.base_s *= NETWORK
-        self._url = self.random.choice((*[DIRECT] * 8, POOLED, POLLING))
+        self._url = self.random.choice(self.urls)
         self.notice_s = signals.POLL_S if self._url == POLLING else 0.0  # type: ignore[misc]
-        self._asyncio_share = self.random.choice((0.0, 0.0, 0.3, 1.0))
+        self._asyncio_share = self.random.choice(self.asyncio_shares)
         self._reader = PostgresEngine(DIRECT)
         self._loaded = self.primary  # the copy that is in the real tables
         self._dumps: dict[int, bytes] = {}
         self._may_crash = environment.plan.has("crash")
         self._on_disk = b""
         self._unflushed_until = 0.0
+        self._pools = Verdict("connections")
         self._revived: set[str] = set()
         plan = environment.plan
         self._busy_until = max((fault.until for fault in plan.faults if fault.at < plan.idle_until), default=0.0)
@@ -111,7 +123,7 @@ class Postgres(SingleServer):
         system = SimulatedSystem(self, host, threads, random, inbox)
         if self.random.random() < self._asyncio_share:
             return engine, AsyncioClient(engine, system)
-        return engine, ThreadedClient(engine, system, has_waited=self.random.random() < 0.8)
+        return engine, ThreadedClient(engine, system, self.random.random() < 0.8, self._pools)
 
     def _quiet_s(self) -> float:
         """Return what is left of the idle hours, once the calls and the faults before them are over. Otherwise 0."""
@@ -212,6 +224,9 @@ class Postgres(SingleServer):
     def cell(self, name: str) -> bytes | None:
         return self._ask([self._reader.read(name, ())])[0].value
 
+    def verdicts(self) -> list[Verdict]:
+        return [self._pools]
+
     def status(self) -> Iterator[tuple[str, str, int]]:
         """Leave out the claims whose release a crash has undone. The engine lets them stay until they expire."""
         return (claim for claim in super().status() if claim[1] not in self._revived)
@@ -229,6 +244,29 @@ class Postgres(SingleServer):
             if result.status == ERROR:
                 raise RuntimeError(result.error_message.decode())
         return [request.parse(rows_of(result)) for request, result in zip(requests, results[2:-1], strict=True)]
+
+
+class PostgresWithTurns(Postgres):
+    """PostgreSQL whose clients mostly block and connect directly, as those must that wait for turn locks."""
+
+    urls = (DIRECT,)
+    asyncio_shares = (0.0, 0.0, 0.3)
+
+
+class TiedPostgres(Postgres):
+    """PostgreSQL with ``ends_with_connection``. A broken connection then ends leases early, as the option says."""
+
+    name = "postgres-tied"
+    capabilities = replace(CAPABILITIES, tied=True, renewed_by_any=False)
+    urls = (f"{DIRECT}?ends_with_connection=true",)
+    constants: ClassVar = {key: values for key, values in Postgres.constants.items() if not key.endswith("PING_S")}
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Keep only faults that break no live client's connection in a tame run. A ping is then never late."""
+        harmless = ("kill", "interrupt", "wall", "step back", "deadlocks", *EVICTIONS)
+        faults = tuple(fault for fault in plan.faults if fault.kind in harmless or not plan.tame)
+        return super().fitted(plan.but(faults=faults, base_s=min(plan.base_s, 0.001)))
 
 
 def _array(numbers: list[int]) -> bytes:

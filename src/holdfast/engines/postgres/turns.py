@@ -103,8 +103,8 @@ class TurnWaits:
         # The id of the thread that is currently running the callback `self.deliver`, or 0 if none is.
         self._delivering = 0
         # These connections are busy with an abandoned query: it is still waiting for an advisory lock on the server,
-        # although the client has given up.
-        self._busy: list[PostgresConnection] = []
+        # although the client has given up. Each maps to the time by which its reply must have come.
+        self._busy: dict[PostgresConnection, float] = {}
         self._wake = system.wake_socket()
 
     # The following methods are used when a thread joins the queue of a lock.
@@ -151,7 +151,7 @@ class TurnWaits:
         if self._turns.get("") is turn:
             self._turns.clear()
             if turn.connection is not None:
-                self._busy.append(turn.connection)
+                self._busy[turn.connection] = self._system.monotonic() + WAIT_S + UNLOCK_S
                 if self._pool.closed:
                     self._discard_busy()
 
@@ -238,17 +238,24 @@ class TurnWaits:
         return bool(self._busy)
 
     def collect(self) -> None:
+        """Give back the busy connections whose queries have returned, and close those whose replies are overdue."""
         for connection in list(self._busy):
+            due = self._busy.pop(connection, None)
+            if due is None:  # another thread has taken it
+                continue
             if connection.late_result() is not None:
-                # `remove` raises ValueError if another thread has already taken this connection off the list.
-                with contextlib.suppress(ValueError):
-                    self._busy.remove(connection)
-                    self._pool.give_back(connection)
+                self._pool.give_back(connection)
+            elif self._system.monotonic() > due:
+                self._pool.discard(connection)
+            else:
+                self._busy[connection] = due
+        if self._pool.closed:
+            self._discard_busy()
 
     def _discard_busy(self) -> None:
-        with contextlib.suppress(IndexError):  # `pop` raises this once the list is empty
+        with contextlib.suppress(KeyError):  # `popitem` raises this once none is left
             while True:
-                self._pool.discard(self._busy.pop())
+                self._pool.discard(self._busy.popitem()[0])
 
     def close(self) -> None:
         self._discard_busy()

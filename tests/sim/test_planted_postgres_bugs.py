@@ -1,0 +1,135 @@
+"""The simulator finds bugs in the PostgreSQL engine: in its functions, and in its links."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from holdfast.engines.postgres import cleanup, listener, schema, turns
+from holdfast.lab.servers.server import NotInstalled
+from simulator import reach_sql
+from simulator.backends.postgres import Postgres
+from simulator.plan import SERVER, Fault, Plan
+from simulator.protocols import plan_of
+from simulator.simulation import run
+
+SEEDS = range(1, 300)
+
+Bug = Callable[[pytest.MonkeyPatch], None]
+
+
+@pytest.fixture(autouse=True)
+def _postgres() -> None:
+    try:
+        Postgres.require()
+    except NotInstalled as error:
+        pytest.skip(str(error))
+
+
+def in_sql(right: str, wrong: str) -> Bug:
+    def plant(patch: pytest.MonkeyPatch) -> None:
+        assert right in schema._TABLES_AND_FUNCTIONS
+        patch.setattr(schema, "_TABLES_AND_FUNCTIONS", schema._TABLES_AND_FUNCTIONS.replace(right, wrong))
+
+    return plant
+
+
+def tells_nobody_to_check(patch: pytest.MonkeyPatch) -> None:
+    """A waiter for a rate limit checks only when the waiter ahead of it would expire."""
+    in_sql("'c' || encode", "'?' || encode")(patch)
+    in_sql("least(s.admitted, 16)", "1")(patch)
+    in_sql("least(admitted, 16)", "1")(patch)
+
+
+def waits_for_lost_replies(patch: pytest.MonkeyPatch) -> None:
+    forget = turns.TurnWaits.forget
+
+    def forget_for_good(self: turns.TurnWaits, turn: turns.TurnWait) -> None:
+        forget(self, turn)
+        self._busy = dict.fromkeys(self._busy, float("inf"))
+
+    patch.setattr(turns.TurnWaits, "forget", forget_for_good)
+
+
+def cleans_up_what_is_in_use(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(cleanup, "IDLE_S", -3600.0)
+    patch.setattr(cleanup, "EVERY_S", 0.05)
+
+
+def listens_to_nothing_again(patch: pytest.MonkeyPatch) -> None:
+    """After a reconnect, the listener takes the subscriptions of the old connection for its own."""
+
+    class Kept(set[str]):
+        def clear(self) -> None:
+            pass
+
+    update = listener.PostgresListener._update_channels
+
+    def update_and_keep(self: listener.PostgresListener, *arguments: object) -> None:
+        update(self, *arguments)  # type: ignore[arg-type]
+        self._confirmed = Kept(self._confirmed)
+
+    patch.setattr(listener.PostgresListener, "_update_channels", update_and_keep)
+
+
+def plans(protocol: str, faults: tuple[Fault, ...], changes: dict[str, object]) -> Iterator[Plan]:
+    for seed in SEEDS:
+        yield plan_of(protocol, seed).but(**{"tame": True, "faults": faults, "idle_until": 0.0, **changes})
+
+
+LONG = {"ttl_s": 10.0, "least_ttl_s": 10.0, "base_s": 0.001, "constants": ()}
+LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (("engines.postgres.turns.WAIT_S", 2.4),)}
+DEAF = (Fault(0.6, "deaf", 0, 0.3), Fault(1.0, "deaf", 1, 0.3))
+HANG_UP = (Fault(0.5, "hang up", SERVER),)
+FORGET = (Fault(0.5, "forget", SERVER, 0.1),)
+
+BUGS: dict[str, tuple[Bug, str, tuple[Fault, ...], dict[str, object], str]] = {
+    "nobody is told to check": (tells_nobody_to_check, "rate", (), {**LONG, "rounds": 3}, "agreement"),
+    "a silent connection stays": (waits_for_lost_replies, "contention", DEAF, {**LONG, "rounds": 6}, "connections"),
+    "whoever wakes holds": (
+        in_sql("AND t.frontier = split_part(turn, ' ', 2)::bigint", ""), "contention", (), LONG, "admission",
+    ),
+    "the turn lock is kept": (
+        in_sql("locked := pg_advisory_unlock(key);", ""), "contention", (), LONG_WAITS, "agreement",
+    ),
+    "every waiter is passed its turn in silence": (
+        in_sql(" AND left(c.inbox, 1) = '+'", ""), "contention", (), LONG, "agreement",
+    ),
+    "one too many fits": (
+        in_sql("s.load + c.weight > c.capacity", "s.load > c.capacity"), "semaphore", (), {"keys": 1}, "admission",
+    ),
+    "tokens begin again": (in_sql("last + 1, now)", "last + 1, 0)"), "contention", FORGET, {"tame": False}, "tokens"),
+    "the cleanup is too eager": (cleans_up_what_is_in_use, "contention", (), LONG, "admission"),
+    "a new connection does not listen": (
+        listens_to_nothing_again, "semaphore", HANG_UP, {**LONG, "keys": 1, "work_s": 5.0, "rounds": 4}, "agreement",
+    ),
+}  # fmt: skip
+"""Each bug with a workload, the faults and settings that show it soon, and the checker that finds it."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_is_found_in_a_run_that_passes_without_it(name: str) -> None:
+    plant, workload, faults, changes, checker = BUGS[name]
+
+    def is_found(plan: Plan) -> bool:
+        return any(verdict.name == checker and not verdict.ok for verdict in run(plan).verdicts)
+
+    with pytest.MonkeyPatch.context() as patch:
+        plant(patch)
+        plan = next(filter(is_found, plans(f"{workload}@postgres", faults, changes)), None)
+    assert plan is not None, "no seed found it"
+    assert run(plan).violations == []
+
+
+def test_the_reach_counts_statements_but_not_their_parts() -> None:
+    text = """CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS $$
+    DECLARE n int := 1;
+    BEGIN
+      FOR i IN 1..2 LOOP  -- THEN; this is a comment
+        IF n = 1 THEN n := CASE WHEN i = 1 THEN 2 ELSE 3 END; ELSE PERFORM ';'; END IF;
+      END LOOP;
+      RETURN n;
+    END $$;"""
+    assert [text[at:].split()[0] for at, _ in reach_sql.statements(text)] == ["FOR", "IF", "n", "PERFORM", "RETURN"]
