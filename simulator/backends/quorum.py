@@ -18,7 +18,7 @@ from holdfast.model import Snapshot
 from ..clocks import Clock
 from ..constants import Choices, of_scripts
 from ..environment import Environment
-from ..plan import Fault
+from ..plan import SERVER, Fault, Plan
 from ..scheduler import Process
 from . import real_redis
 from .base import Backend, Heal, broken
@@ -62,13 +62,21 @@ class Quorum(Backend):
     def require(cls) -> None:
         real_redis.require()
 
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Set the clocks of all nodes back together in half of the runs, as one bad time server does."""
+        if plan.seed % 2:
+            return plan
+        steps = [fault for fault in plan.faults if fault.kind == "step back"]
+        everywhere = {fault._replace(on=SERVER - node) for fault in steps for node in range(plan.nodes)}
+        return plan.but(faults=tuple(sorted({*plan.faults, *everywhere})))
+
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
         clocks, constants = environment.server_clocks, of_scripts(environment.plan.constants)
         self._servers = [QuorumServer(environment, number, clock, constants) for number, clock in enumerate(clocks)]
         # No connection is opened to these addresses.
         self._url = "redis+quorum://" + ",".join(f"127.0.0.1:{1 + number}" for number in range(len(clocks)))
-        self._steps_back = environment.plan.has("step back")
         self._empty_after = -1  # the number of requests after which all queues were seen empty
         self._reader = QuorumEngine(self._url)
         self._scratch = [Database(len(clocks) + number, clock.wall, constants) for number, clock in enumerate(clocks)]
@@ -78,11 +86,11 @@ class Quorum(Backend):
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         environment, engine = self._environment, QuorumEngine(self._url)
         routes = zip(self._servers, environment.request_routes[host], environment.reply_routes[host], strict=True)
-        tasks = SimulatedTasks(environment.scheduler, process, clock)
+        tasks = SimulatedTasks(environment.scheduler, process, clock, in_turn=host % 2 == 0)
         return engine, QuorumLink(engine, tasks, random, [NodeWire(*one) for one in routes], inbox)
 
     def broken(self, number: int, fault: Fault) -> Heal | None:
-        server = self._servers[number]
+        server, self._empty_after = self._servers[number], -1
         match fault.kind:
             case "bounce" | "wipe" if server.process is not None:
                 server.stop()
@@ -93,26 +101,27 @@ class Quorum(Backend):
                 return broken(self._environment, server, fault)
 
     def queues(self) -> list[Snapshot]:
+        """Look at the nodes themselves, since a look on a quorum admits nobody and removes nothing.
+
+        It has one effect. A node notices that its clock was set back only when a script reads a claim, and counts the
+        lease from then. On a copy, each look would be that first one, and no dead client's claim would ever expire.
+        """
         turnstiles = self._environment.turnstiles.values()
         empty = [Snapshot(turnstile.kind, turnstile.name, 0, ()) for turnstile in turnstiles]
         executed = sum(server.executed for server in self._servers)
         if executed == self._empty_after:
             return empty
-        # A look changes something only on a node whose clock was set back.
-        databases = self._copies() if self._steps_back else [server.database for server in self._servers]
+        databases = [server.database for server in self._servers]
         queues = [self._ask(databases, self._reader.look(turnstile)) for turnstile in turnstiles]
-        if not self._steps_back and not any(queue and queue.claims for queue in queues):
+        if not any(queue and queue.claims for queue in queues):
             self._empty_after = executed
         return [queue or nothing for queue, nothing in zip(queues, empty, strict=True)]
 
     def cell(self, name: str) -> bytes | None:
-        snapshot = self._ask(self._copies(), self._reader.read(name, ()))
-        return snapshot and snapshot.value
-
-    def _copies(self) -> list[Database]:
         for server, scratch in zip(self._servers, self._scratch, strict=True):
             server.database.copy_to(scratch)
-        return self._scratch
+        snapshot = self._ask(self._scratch, self._reader.read(name, ()))
+        return None if snapshot is None else snapshot.value
 
     def _ask(self, databases: list[Database], request: Request[T]) -> T | None:
         """Run a request of a check, outside the network. Return None if too few nodes have a vote, as at the start."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from random import Random
@@ -20,7 +21,7 @@ from holdfast.model import NEVER_S, Turnstile
 
 from ..clocks import Clock
 from ..network import Route
-from ..scheduler import Process, Scheduler, Task, Wake, suspended
+from ..scheduler import Dead, Process, Scheduler, Task, Wake, suspended
 from .quorum_server import QuorumServer, Subscriber
 
 T = TypeVar("T")
@@ -38,9 +39,10 @@ class NodeWire(NamedTuple):
 
 
 class SimulatedTasks:
-    """The clock and the tasks of one client process."""
+    """The clock and the tasks of one client process. With ``in_turn``, it runs batches as the link for threads does."""
 
-    def __init__(self, scheduler: Scheduler, process: Process, clock: Clock) -> None:
+    def __init__(self, scheduler: Scheduler, process: Process, clock: Clock, *, in_turn: bool) -> None:
+        self._in_turn = in_turn
         self.scheduler, self.process, self.clock = scheduler, process, clock
         self.now = clock.now
 
@@ -54,8 +56,17 @@ class SimulatedTasks:
         Task(self.scheduler, self.process, coroutine)
 
     async def gather(self, coroutines: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
-        if len(coroutines) <= 1:
-            return [await coroutine for coroutine in coroutines]
+        try:
+            if self._in_turn or len(coroutines) <= 1:
+                return [await coroutine for coroutine in coroutines]
+            return await self._at_once(coroutines)
+        except (Dead, GeneratorExit):
+            for coroutine in coroutines:
+                if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+                    coroutine.close()
+            raise
+
+    async def _at_once(self, coroutines: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
         results: dict[int, T] = {}
         done = self.wakeup()
 
@@ -66,12 +77,7 @@ class SimulatedTasks:
 
         for index in range(len(coroutines)):
             self.spawn(run(index))
-        try:
-            await done.wait(NEVER_S)
-        finally:
-            if self.process.dead:
-                for coroutine in coroutines:
-                    coroutine.close()
+        await done.wait(NEVER_S)
         return [results[index] for index in range(len(coroutines))]
 
 

@@ -302,6 +302,13 @@ def test_a_node_that_missed_an_opening_takes_its_puts_when_it_is_needed(
     quorum: QuorumServers, connect: Connect
 ) -> None:
     client = connect(quorum.url)
+
+    def all_count() -> bool:
+        """A node that is admitted after the first token has no vote on a cell that it has no copy of."""
+        client.cell("ledger").read()
+        return all(b"run" in server.command("HKEYS", "holdfast:quorum:node") for server in quorum.servers)
+
+    eventually(all_count)
     lease = client.lock("x", ttl_s=60.0).acquire()
     late = quorum.servers[2]
     late.kill()

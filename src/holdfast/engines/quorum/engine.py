@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import itertools
 import zlib
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -96,7 +97,7 @@ class QuorumEngine:
         self._namespace = namespace
         self._attempts = itertools.count(1)
         self._waiting: set[str] = set()  # the ids of this client's lock requests that are still waiting
-        self._tokens: dict[str, int] = {}  # maps the id of a lock request to the fencing token that it was granted
+        self._tokens: OrderedDict[str, int] = OrderedDict()  # by the id of each admitted claim
 
     def blocking_link(self) -> BlockingLink:
         return QuorumLink(self.targets)
@@ -124,11 +125,16 @@ class QuorumEngine:
             self._waiting.add(claim.id)
         else:
             self._waiting.discard(claim.id)
-        if status.state is State.ADMITTED:
-            self._tokens[claim.id] = status.token
-            if len(self._tokens) > MOST_TOKENS:
-                del self._tokens[next(iter(self._tokens))]
+        self._remember_token(claim.id, status)
         return status
+
+    def _remember_token(self, claim_id: str, status: ClaimStatus) -> None:
+        """Note the token of an admitted claim. If there are too many, forget the one that was confirmed longest ago."""
+        self._tokens.pop(claim_id, None)
+        if status.state is State.ADMITTED:
+            self._tokens[claim_id] = status.token
+            if len(self._tokens) > MOST_TOKENS:
+                self._tokens.popitem(last=False)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
         rest = bulk(claim_id) + (_YES if tombstone else _NO) + _TOMBSTONE_MS
@@ -162,7 +168,10 @@ class QuorumEngine:
             (claim.id, self._attempt(turnstile, claim, 0, True), self._tokens.get(claim.id, 0))
             for turnstile, claim in batch
         ]
-        return protocol.renew(nodes.size, body, claims)
+        found = yield from protocol.renew(nodes.size, body, claims)
+        for claim_id, status in found.items():
+            self._remember_token(claim_id, status)
+        return found
 
     def _try_again(self, turnstile: Turnstile, claim: Claim) -> Request[dict[str, ClaimStatus]]:
         def start(nodes: QuorumNodes) -> Operation[dict[str, ClaimStatus]]:

@@ -19,13 +19,13 @@ from .rounds import (
     Operation,
     QuorumRound,
     Replies,
-    answered_by,
     check_majority,
     count_answers,
     count_missing,
     everywhere,
     is_answer,
     majority,
+    majority_error,
     parts,
 )
 
@@ -121,22 +121,27 @@ def list_page(
 
 
 def _names(size: int, space: str, prefix: str) -> Operation[list[str]]:
-    """Return the names of all locks that are stored on any Redis server, sorted."""
+    """Return the names of the locks on a majority of the nodes, sorted. Each lock in use is on one of these nodes."""
     pattern = bulk("".join(f"\\{letter}" if letter in "*?[]^\\" else letter for letter in space + quote(prefix)) + "*")
     cursors: dict[int, bytes] = dict.fromkeys(range(size), b"0")
     names: set[str] = set()
-    while cursors:
+    needed = majority(size)  # how many more nodes must reach their end
+
+    def enough(replies: Replies) -> bool:
+        return count_answers(replies) >= needed or _is_complete(replies)
+
+    while needed > 0:
         bodies = {node: node_call(scripts.SCAN, bulk(cursor), pattern) for node, cursor in cursors.items()}
-        replies = yield QuorumRound(bodies, answered_by(bodies))
-        first = len(cursors) == size
-        if first:
-            check_majority("list", replies)
+        replies = yield QuorumRound(bodies, enough)
+        if count_answers(replies) < needed:
+            raise majority_error("list", replies)
         for node in list(cursors):
             reply = replies[node]
-            if not is_answer(reply) or reply[0] == b"0":
-                del cursors[node]
-            else:
+            if is_answer(reply) and reply[0] != b"0":
                 cursors[node] = reply[0]
+            else:
+                del cursors[node]
+                needed -= is_answer(reply)
             for key in reply[1] if is_answer(reply) else ():
                 name, _, suffix = key.decode()[len(space) :].partition(":")
                 if suffix in ("h", "w"):

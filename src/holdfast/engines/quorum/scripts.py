@@ -103,12 +103,30 @@ local function forget(w, c, id)
   call('HDEL', c, id)
 end
 
--- Add a waiter to the queue, or renew its lease without changing its position. Its record is a list of these fields:
+-- Return a waiter's record, or nil if it has none or its lease has expired. The record is a list of these fields:
 --   1 TTL, 2 arrival time, 3 end of the lease, 4 notification channel, 5 owner, 6 payload
+local function waiter(c, id)
+  local found = call('HGET', c, id)
+  local one = found and unpack(found)
+  if not one or one[3] <= now then return nil end
+  if one[3] > now + one[1] then  -- the clock was set back
+    one[2], one[3] = one[2] - (one[3] - now - one[1]), now + one[1]
+    call('HSET', c, id, pack(one))
+  end
+  return one
+end
+
+-- Put a waiter at the end of the queue, also if the clock was set back.
+local function append(w, id)
+  local last = tonumber(call('ZRANGE', w, -1, -1, 'WITHSCORES')[2]) or 0
+  call('ZADD', w, string.format('%.3f', math.max(now, last + 0.001)), id)
+end
+
+-- Add a waiter to the queue, or renew its lease without changing its position.
 local function await(w, c, id, ttl, channel, owner, payload)
   local found = call('HGET', c, id)
-  local since = found and unpack(found)[2] or now
-  if not found then call('ZADD', w, now, id) end
+  local since = found and math.min(unpack(found)[2], now) or now
+  if not found then append(w, id) end
   call('HSET', c, id, pack({ttl, since, now + ttl, channel, owner, payload}))
   for _, key in ipairs({w, c}) do
     call('PEXPIRE', key, math.ceil(math.max(call('PTTL', key), ttl + 1000)))
@@ -117,18 +135,15 @@ end
 
 -- Notify the first unexpired waiter that the lock is free. If `keeps` is true, also reserve the lock for that waiter
 -- for TURN_MS. Otherwise the client that released the lock would always take it back first.
+-- All expired waiters ahead of it are removed. If any were left, nobody would notify the waiters behind them.
 local function nudge(w, c, keeps)
-  for _ = 1, 100 do
+  for _ = 1, call('ZCARD', w) do
     local id = call('ZRANGE', w, 0, 0)[1]
-    if not id then return end
-    local found = call('HGET', c, id)
-    if found then
-      local one = unpack(found)
-      if one[3] > now then
-        notes[#notes + 1] = {one[4], 'a' .. id}
-        if keeps then call('HSET', c, NEXT, pack({id, now + TURN_MS})) end
-        return
-      end
+    local one = waiter(c, id)
+    if one then
+      notes[#notes + 1] = {one[4], 'a' .. id}
+      if keeps then call('HSET', c, NEXT, pack({id, now + TURN_MS})) end
+      return
     end
     forget(w, c, id)
   end
@@ -141,9 +156,9 @@ local function is_kept(w, c, id)
   if not found then return false end
   local turn = unpack(found)
   local one = turn[1]
-  if one ~= id and turn[2] > now then return true end
+  if one ~= id and turn[2] > now and turn[2] <= now + TURN_MS then return true end  -- later: the clock was set back
   call('HDEL', c, NEXT)
-  if one ~= id and call('ZSCORE', w, one) then call('ZADD', w, now, one) end
+  if one ~= id and call('ZSCORE', w, one) then append(w, one) end
   return false
 end
 
@@ -273,9 +288,8 @@ for i = 1, (#ARGV - 2) / 3 do
     store(h, held)
     replies[i] = string.format('H %.0f %d', held[3], (held[10] == 1 or call('ZCARD', w) > 0) and 1 or 0)
   else
-    local found = call('HGET', c, id)
-    local one = found and unpack(found)
-    if one and one[3] > now then
+    local one = waiter(c, id)
+    if one then
       await(w, c, id, ttl, channel, one[5], one[6])
       replies[i] = waiting(held, w, id)
     else
@@ -327,9 +341,8 @@ if held then
     string.format('%.3f', now - held[5]), string.format('%.3f', held[6] - now)}
 end
 for _, id in ipairs(call('ZRANGE', KEYS[4], 0, -1)) do
-  local found = call('HGET', KEYS[5], id)
-  local one = found and unpack(found)
-  if one and one[3] > now and not (held and held[1] == id) then
+  local one = waiter(KEYS[5], id)
+  if one and not (held and held[1] == id) then
     reply[#reply + 1] = {id, '0', 0, one[5], one[6],
       string.format('%.3f', now - one[2]), string.format('%.3f', one[3] - now)}
   end
@@ -366,7 +379,7 @@ end
 local highest = tonumber(floor) or 0
 for _, number in ipairs(call('HVALS', KEYS[2])) do highest = math.max(highest, tonumber(number)) end
 local counts = run == ARGV[2]
-if not counts and noticed ~= ARGV[2] then
+if not counts and (noticed ~= ARGV[2] or tonumber(since) > now + 1) then  -- it begins anew if the clock was set back
   since = string.format('%.3f', now)
   call('HSET', KEYS[1], 'since', since, 'noticed', ARGV[2])
 end

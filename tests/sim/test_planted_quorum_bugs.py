@@ -1,0 +1,107 @@
+"""The simulator finds bugs in the quorum's client and in its scripts.
+
+Races between writers of a cell are rare here. `test_quorum_cells_model` plants the bugs that need them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from holdfast.core.claim_state import ClaimState
+from holdfast.core.renewal import registry
+from holdfast.engines.quorum import cell_reads, cells, protocol, scripts
+from holdfast.engines.quorum.cell_copies import CellCopy, Copies
+from holdfast.engines.quorum.rounds import Operation
+from holdfast.engines.redis.scripts import Script
+from holdfast.model import CellSnapshot, ClaimStatus
+from simulator.plan import Fault, Plan
+from simulator.protocols import plan_of
+from simulator.simulation import run
+
+SEEDS = 3000
+
+
+def any_answer_has_the_token(patch: pytest.MonkeyPatch) -> None:
+    """An answer from before the admission, heard late with those for other claims, replaces the holder's token."""
+    acknowledge = ClaimState.acknowledge
+
+    def acknowledged(self: ClaimState, sent: float, status: ClaimStatus, renew_share: float = 1 / 3) -> None:
+        acknowledge(self, sent, status, renew_share)
+        self.token = status.token
+
+    patch.setattr(ClaimState, "acknowledge", acknowledged)
+    patch.setattr(registry, "confirms", lambda status, token: True)
+
+
+def token_is_told_to_no_node(patch: pytest.MonkeyPatch) -> None:
+    """A client with a majority takes the highest number that it heard as its token, and does not store it."""
+
+    def kept_to_itself(size: int, requests: protocol.ClaimRequests, highest: int) -> Operation[int | None]:
+        return highest
+        yield
+
+    patch.setattr(protocol, "write_back", kept_to_itself)
+
+
+def minority_is_enough(patch: pytest.MonkeyPatch) -> None:
+    """A put counts once any node has it."""
+    patch.setattr(cells, "majority", lambda size: 1)
+
+
+def read_shows_a_raised_fence(patch: pytest.MonkeyPatch) -> None:
+    """A read between the two steps of an opening has the new token, and the old version."""
+    snapshot = cell_reads._snapshot
+
+    def with_fence(copy: CellCopy, copies: Copies) -> CellSnapshot:
+        found = snapshot(copy, copies)
+        return replace(found, token=max(one.fence.token for one in copies.values())) if found.version else found
+
+    patch.setattr(cell_reads, "_snapshot", with_fence)
+
+
+def waiters_trust_the_clock(patch: pytest.MonkeyPatch) -> None:
+    """A dead waiter stays in the queue for as long as the clock was set back."""
+    check = "if one[3] > now + one[1] then"
+    assert check in scripts.LOOK.source.decode()
+    for name, script in list(vars(scripts).items()):
+        if isinstance(script, Script):
+            patch.setattr(scripts, name, Script(script.source.decode().replace(check, "if false then")))
+
+
+def found(plan: Plan) -> set[str]:
+    return {verdict.name for verdict in run(plan).verdicts if not verdict.ok}
+
+
+def lossy_locks(seed: int) -> Plan:
+    """Return a run in which one host waits for several locks at once, and loses many messages."""
+    plan = plan_of("lock@quorum", seed)
+    faults = (Fault(0.0, "lose", 0, 10 * plan.ttl_s, 0.3),)
+    return plan.but(tasks=3, keys=2, idle_until=0.0, constants=(), faults=faults)
+
+
+def plans_of(workload: str) -> Callable[[int], Plan]:
+    return partial(plan_of, f"{workload}@quorum")
+
+
+BUGS = [
+    (any_answer_has_the_token, lossy_locks, "handles", 15),
+    (token_is_told_to_no_node, plans_of("lock"), "tokens", 3),
+    (minority_is_enough, plans_of("cells"), "linearizable", 2),
+    (read_shows_a_raised_fence, plans_of("cells"), "linearizable", 7),
+    (waiters_trust_the_clock, plans_of("election"), "orphans", 20),
+]
+
+
+@pytest.mark.parametrize(("plant", "plan_for", "checker", "begin"), BUGS, ids=[bug[0].__name__ for bug in BUGS])
+def test_a_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], plan_for: Callable[[int], Plan], checker: str, begin: int
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        plant(patch)
+        plan = next((plan for plan in map(plan_for, range(begin, begin + SEEDS)) if checker in found(plan)), None)
+    assert plan is not None
+    assert not found(plan), "without the bug, the same seed is fine"

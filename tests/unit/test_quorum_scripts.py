@@ -1,0 +1,178 @@
+"""The quorum's locks where its clocks are set back, its queues are long and its nodes are slow.
+
+The nodes are databases of the simulator's Redis server, whose clock the tests set.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, TypeVar
+
+import pytest
+
+from holdfast.contract import Request
+from holdfast.engines.common.operations import run
+from holdfast.engines.quorum import engine as engines
+from holdfast.engines.quorum.engine import QuorumEngine
+from holdfast.engines.quorum.nodes import QuorumNodes, RoundReplies
+from holdfast.engines.quorum.rounds import QuorumRound
+from holdfast.engines.redis.nodes.connections import RequestPacker
+from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, pack
+from holdfast.errors import Unavailable
+from holdfast.model import Claim, State, Turnstile
+from simulator.backends.real_redis import Database
+from simulator.clocks import EPOCH_S
+
+T = TypeVar("T")
+
+LOCK = Turnstile("lock", "x", 1)
+HOUR_S = 3600.0
+
+
+class Quorum:
+    """One client of three nodes. Each node answers after its ``delays_s``, unless it is ``away`` or ``silent``."""
+
+    def __init__(self) -> None:
+        self.now, self.wall = 0.0, EPOCH_S
+        self.databases = [Database(number, lambda: self.wall + self.now, {}) for number in range(3)]
+        self.engine = QuorumEngine("redis+quorum://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3")
+        self.nodes = QuorumNodes(self.engine.targets, lambda: self.now, lambda: 0.5)
+        self.delays_s = [0.0, 0.0, 0.0]
+        self.away: Collection[int] = ()
+        self.silent: Collection[int] = ()
+        self.signals: list[bytes] = []
+
+    def call(self, request: Request[T]) -> T:
+        return request.parse(run(self.nodes.with_readmission(request.body.start, lambda: False), self.exchange))
+
+    def exchange(self, round: QuorumRound) -> list[Any]:
+        sent, received = self.now, RoundReplies(self.nodes, round, lambda: self.now, self.now + HOUR_S)
+        for node in sorted(set(round.bodies) - set(self.silent), key=self.delays_s.__getitem__):
+            reply = Unavailable("refused") if node in self.away else self._execute(node, round.bodies[node])
+            is_enough = received.is_enough and self.delays_s[node] > self.now - sent
+            if is_enough or sent + self.delays_s[node] > received.until:
+                self.nodes.late_reply(reply)
+            else:
+                self.now = sent + self.delays_s[node]
+                received.add(node, reply)
+        assert received.is_enough or received.until < sent + HOUR_S, "it waits for a silent node"
+        return received.replies
+
+    def _execute(self, node: int, body: Any) -> Any:
+        (reply,), published = self.databases[node].execute(RequestPacker([b"1", b"run"]).pack(body, with_text=True), 1)
+        assert not isinstance(reply, ErrorReply), reply.text
+        self.signals += [text for _, text in published]
+        return reply
+
+    def enter(self, id: str, ttl_s: float = 10.0, turnstile: Turnstile = LOCK) -> State:
+        return self.call(self.engine.enter(turnstile, Claim(id, 1, ttl_s, "inbox"), False)).state
+
+    def renew(self, id: str, turnstile: Turnstile = LOCK) -> State:
+        (request,) = self.engine.renew([(turnstile, Claim(id, 1, 10.0, "inbox"))])
+        return self.call(request)[id].state
+
+    def leave(self, id: str) -> None:
+        self.call(self.engine.leave(LOCK, id, False))
+
+    def claims(self) -> list[str]:
+        return [claim.id for claim in self.call(self.engine.look(LOCK)).claims]
+
+    def has_vote(self, node: int) -> bool:
+        return self.databases[node].execute(pack("HEXISTS", f"{CHANNELS}quorum:node", "run"), 1)[0] == [1]
+
+    def use(self, seconds: int) -> None:
+        """Make a call each second."""
+        for _ in range(seconds):
+            self.now += 1.0
+            self.claims()
+
+
+@pytest.fixture
+def quorum() -> Quorum:
+    quorum = Quorum()
+    assert quorum.enter("holder") is State.ADMITTED
+    return quorum
+
+
+def test_a_turn_that_is_not_taken_ends_although_the_clocks_were_set_back(quorum: Quorum) -> None:
+    quorum.enter("dead")
+    quorum.leave("holder")
+    quorum.wall -= HOUR_S
+    quorum.enter("next")
+    quorum.now += 1.0
+    assert quorum.enter("next") is State.ADMITTED
+
+
+def test_a_dead_waiter_expires_although_the_clocks_were_set_back(quorum: Quorum) -> None:
+    quorum.enter("dead")
+    quorum.wall -= HOUR_S
+    quorum.use(12)
+    assert quorum.claims() == []
+
+
+def test_a_waiter_that_comes_after_the_clocks_were_set_back_is_the_last(quorum: Quorum) -> None:
+    quorum.enter("first")
+    quorum.wall -= HOUR_S
+    quorum.enter("second")
+    quorum.leave("holder")
+    assert quorum.signals[-3:] == [b"afirst"] * 3
+
+
+def test_an_emptied_node_gets_its_vote_back_although_its_clock_was_set_back(quorum: Quorum) -> None:
+    quorum.databases[0].forget()
+    quorum.use(3)
+    quorum.wall -= HOUR_S
+    quorum.use(6)
+    assert not quorum.has_vote(0)
+    quorum.use(7)
+    assert quorum.has_vote(0)
+
+
+def test_an_emptied_node_gets_its_vote_back_although_no_call_waits_for_it(quorum: Quorum) -> None:
+    quorum.delays_s[2] = 0.01
+    quorum.databases[2].forget()
+    quorum.leave("holder")
+    quorum.use(14)
+    assert quorum.has_vote(2)
+
+
+def test_a_new_quorum_begins_to_work_although_its_nodes_are_far_away() -> None:
+    quorum = Quorum()
+    quorum.delays_s = [0.3, 0.3, 0.3]
+    assert quorum.enter("holder") is State.ADMITTED
+
+
+def test_the_first_live_waiter_is_woken_behind_any_number_of_dead_ones(quorum: Quorum) -> None:
+    for number in range(101):
+        quorum.enter(f"dead {number}", ttl_s=1.0)
+    quorum.now += 0.5
+    quorum.enter("live")
+    quorum.now += 1.0
+    quorum.leave("holder")
+    assert quorum.signals[-3:] == [b"alive"] * 3
+
+
+def test_a_client_keeps_the_tokens_of_leases_that_it_renews(quorum: Quorum, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engines, "MOST_TOKENS", 2)
+    for name in "abc":
+        quorum.enter(name, turnstile=Turnstile("lock", name, 1))
+        quorum.renew("holder")
+    for database in quorum.databases[:2]:
+        database.execute(pack("DEL", f"{CHANNELS}quorum::lock%3Ax:h"), 1)
+    assert quorum.renew("holder") is State.ADMITTED
+
+
+def test_a_listing_does_not_wait_for_a_silent_node(quorum: Quorum) -> None:
+    quorum.silent = [2]
+    assert quorum.call(quorum.engine.list("")) == [LOCK]
+
+
+def test_a_listing_fails_if_most_nodes_fail_before_its_end(quorum: Quorum) -> None:
+    for database in quorum.databases:
+        database.execute(pack("MSET", *(f"other {number // 2}" for number in range(10_000))), 1)
+    listing = quorum.engine.list("").body.start(quorum.nodes)
+    quorum.away = [0]
+    second = listing.send(quorum.exchange(next(listing)))
+    quorum.away = [0, 1]
+    with pytest.raises(Unavailable, match="served the list request"):
+        listing.send(quorum.exchange(second))
