@@ -294,14 +294,15 @@ def test_a_renewal_on_trio_does_not_wait_for_the_threads_of_other_calls(monkeypa
     trio.run(main)
 
 
-@pytest.mark.parametrize("size", [1, 2])
-def test_a_renewal_on_sqlite_does_not_wait_for_the_threads_of_other_calls(tmp_path: Path, size: int) -> None:
+def test_a_renewal_on_sqlite_does_not_wait_for_the_threads_of_other_calls(tmp_path: Path) -> None:
     async def main() -> None:
         link, renewed = engine_for(f"sqlite:///{tmp_path}/locks.db").async_link(), threading.Event()
         others = [asyncio.ensure_future(link._in_thread(renewed.wait, 60)) for _ in range(sqlite_links.THREADS)]
         await asyncio.sleep(0)
-        await link.call_many([in_transaction("renew", lambda tx: renewed.set())] * size, 60.0)
+        await link.call_many([in_transaction("renew", lambda tx: renewed.set())], 60.0)
         assert all(await asyncio.gather(*others))
+        threads = await link.call_many([in_transaction("renew", lambda tx: threading.get_ident())] * 2, 60.0)
+        assert threads == [threading.get_ident()] * 2, "once the file is open and free, it needs no thread at all"
         await link.close()
 
     asyncio.run(main())

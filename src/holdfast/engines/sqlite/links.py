@@ -97,32 +97,36 @@ class AsyncSqliteLink:
         return self._process.lifeline
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
-        return await self._call(request, timeout_s, self._threads)
-
-    async def _call(self, request: Request[T], timeout_s: float, threads: ThreadPoolExecutor) -> T:
-        if self._process.is_open and not isinstance(request.body, LongOperation):
-            if self._calls_left <= 0:
-                await asyncio.sleep(0)
-                self._calls_left = CALLS_IN_A_ROW
-            self._calls_left -= 1
-            try:
-                return self._process.call(request, 0.0, wait=False)
-            except FileBusy:
-                pass
-        return await asyncio.get_running_loop().run_in_executor(threads, self._process.call, request, timeout_s)
+        try:
+            return await self._on_loop(request)
+        except FileBusy:
+            pass
+        return await self._in_thread(self._process.call, request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        if len(requests) > 1:
-            loop = asyncio.get_running_loop()
-            return await loop.run_in_executor(self._batch_threads, self._process.call_many, requests, timeout_s)
+        # A thread would wait for the GIL after every statement while the loop is busy, and keep the file meanwhile.
         replies: list[T | Exception] = []
         for request in requests:
+            if replies and request.op == "renew":
+                await asyncio.sleep(0)
             try:
-                reply: T = await self._call(request, timeout_s, self._batch_threads)
-                replies.append(reply)
+                replies.append(await self._on_loop(request))
+            except FileBusy:
+                rest = functools.partial(self._process.call_many, requests[len(replies) :], timeout_s)
+                return replies + await asyncio.get_running_loop().run_in_executor(self._batch_threads, rest)
             except HoldfastError as error:
                 replies.append(error)
         return replies
+
+    async def _on_loop(self, request: Request[T]) -> T:
+        """Run a request without a thread. Raises `FileBusy` if it would block the event loop."""
+        if not self._process.is_open or isinstance(request.body, LongOperation):
+            raise FileBusy("the request needs a thread")
+        if self._calls_left <= 0:
+            await asyncio.sleep(0)
+            self._calls_left = CALLS_IN_A_ROW
+        self._calls_left -= 1
+        return self._process.call(request, 0.0, wait=False)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         listener = self._process.listener
