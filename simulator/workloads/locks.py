@@ -9,7 +9,7 @@ from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Strategy
 from holdfast.model import UNBOUNDED, Turnstile
 
 from ..host import Held, Host
-from ..plan import Plan
+from ..plan import LEAST_TTL_S, Plan
 from .base import Workload, acquire_lease, do_work, increment, open_cell, release_lease
 
 
@@ -51,6 +51,12 @@ class LongHolds(Lock):
     work_shares = (2.0, 4.0)
     favoured = ("failover",)
     idles = False
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Mix the TTLs in every run. A claim then outlasts on one primary what expires on the other."""
+        least_ttl_s = max(LEAST_TTL_S, plan.ttl_s / 5)
+        return plan.but(least_ttl_s=least_ttl_s, base_s=min(plan.base_s, least_ttl_s / 100))
 
 
 class Semaphore(Workload):
