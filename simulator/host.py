@@ -12,7 +12,7 @@ from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.sticky import StickyLeases
 from holdfast.core.session import Session
-from holdfast.model import Turnstile
+from holdfast.model import NEVER_S, Turnstile
 
 from .backends.base import Backend
 from .clocks import Clock
@@ -214,8 +214,9 @@ class Host:
         why, at = "released", self.environment.scheduler.now
         if held.lost_at is not None:
             why, at = "told", held.lost_at
-        held.claim_state.is_over(self.clock.now())  # this brings the deadline of an attached lease up to date
-        deadline = self.clock.true(held.claim_state.deadline) - 2e-9 if held.claim_state.deadline < 1e300 else at
+        ticket = held.claim_state.ticket
+        ends_at = min(held.claim_state.deadline, ticket.deadline if ticket else NEVER_S)
+        deadline = self.clock.true(ends_at) - 2e-9 if ends_at < NEVER_S else at
         if deadline < at:
             why, at = "deadline", deadline
         self._record(at, "lost", key=held.key, id=held.id, why=why)

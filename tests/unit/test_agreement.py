@@ -14,8 +14,9 @@ import holdfast.testing
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks import lease
 from holdfast.core.locks.options import QUEUE, LockSpec
-from holdfast.errors import LeaseLost, Unavailable
-from holdfast.model import Claim, ClaimStatus, State
+from holdfast.engines.redis.signals import Deduplicator
+from holdfast.errors import AcquireTimeout, LeaseLost, Unavailable
+from holdfast.model import ADMITTED, CHECK, Claim, ClaimStatus, Signal, State
 from holdfast.runtimes.threads import drive
 from holdfast.sync import Lease
 
@@ -87,7 +88,33 @@ def test_an_acquisition_fails_if_every_reply_takes_longer_than_the_lease(runtime
         drive(lease.acquire(runtime.session, claim_state, QUEUE, None))
 
 
+def test_a_signal_for_a_place_that_ended_before_the_return_admits_nobody(runtime: Runtime) -> None:
+    """The thread is paused just after its admission, and a second signal for that is still in its mailbox."""
+
+    class Paused:
+        times = 0
+
+        async def take(self, session: Any, claim_state: ClaimState, deadline: float) -> None:
+            await QUEUE.take(session, claim_state, deadline)
+            self.times += 1
+            if self.times == 1:
+                claim_state.mailbox.post(Signal(ADMITTED, claim_state.claim.id))
+                runtime.pass_time(20.0)
+                runtime.ask(runtime.engine.enter(LOCK, Claim("other", 1, 60.0), False))
+
+    with pytest.raises(AcquireTimeout):
+        drive(lease.acquire(runtime.session, lease.new_claim_state(runtime.session, LockSpec(LOCK)), Paused(), 25.0))
+
+
 # -- leases that travel
+
+
+def test_an_attach_that_failed_can_be_repeated_at_once() -> None:
+    with holdfast.testing.client(patience_s=1) as hf:
+        text, worker = hf.lock("x").acquire().detach(), hf.other()
+        with hf.engine.unavailable(op="renew"), hf.engine.unavailable(op="leave"), pytest.raises(Unavailable):
+            worker.attach(text)
+        assert worker.attach(text).is_held
 
 
 def test_the_time_in_transit_counts_against_max_hold_s() -> None:
@@ -133,6 +160,20 @@ def test_a_text_has_the_ten_fields_of_earlier_releases_and_theirs_is_attached(re
 # -- members
 
 
+def test_a_program_that_joins_again_by_itself_stays_one_member() -> None:
+    with holdfast.testing.client() as hf:
+        membership = hf.group("g").join(b"web")
+        for _ in range(3):
+            membership.lose()
+            hf.clock.advance(1)
+            membership = hf.group("g").join(b"web")
+            hf.clock.advance(1)
+            assert [member.token for member in hf.group("g").members()] == [membership.token]
+        membership.release()
+        assert hf.group("g").members() == []
+        assert not hf.session.rejoiners
+
+
 def test_a_member_that_is_released_during_an_outage_does_not_come_back() -> None:
     with holdfast.testing.client() as hf:
         leaves, stays = hf.group("g").join(b"leaves"), hf.group("g").join(b"stays")
@@ -146,3 +187,11 @@ def test_a_member_that_is_released_during_an_outage_does_not_come_back() -> None
         hf.clock.advance(10)
         assert [member.payload for member in hf.group("g").members()] == [b"stays"]
         assert stays.state == "HELD"
+
+
+def test_a_cluster_passes_on_every_check_for_a_claim_and_one_admission() -> None:
+    delivered: list[Signal] = []
+    deliver = Deduplicator(delivered.append)
+    for kind in (CHECK, CHECK, ADMITTED, ADMITTED):
+        deliver(Signal(kind, "claim"))
+    assert [signal.kind for signal in delivered] == [CHECK, CHECK, ADMITTED]

@@ -301,6 +301,8 @@ def test_a_lease_that_the_helper_found_refuted_is_lost_before_its_deadline() -> 
     assert drive(lease.try_acquire(runtime.session, claim_state))
     claim_state.helper_deadline = lambda: REFUTED
     assert handle.state == "LOST"
+    with pytest.raises(holdfast.LeaseLost, match="not confirmed"):
+        handle.release()
     runtime.close()
 
 

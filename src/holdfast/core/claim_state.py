@@ -58,7 +58,7 @@ class ClaimObserver(Protocol):
         A client can go on holding a lock after use, so that the next acquisition is faster. Return False while a thread
         or task is still using the lock.
         """
-        ...
+        return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
         """Called when the lease ``claim_state`` has been released or lost. Implement this method
@@ -172,14 +172,6 @@ class ClaimState:
         self.due = sent + ttl_s * renew_share if self.renews or waiting else NEVER_S
         self.check_at = sent + max(status.check_in_s, 0.004) + 0.001 if waiting else NEVER_S
 
-    def is_refuted_by(self, sent: float, status: ClaimStatus) -> bool:
-        """Return whether a reply shows that this holder's claim waits, or has another token.
-
-        That happens after a failover has lost the admission. The reply to a request that was sent before the holder
-        learned of its admission shows nothing: it may describe the time before.
-        """
-        return sent >= self.admitted_at and not confirms(status, self.token)
-
     def report(self, step: str, why: str = "") -> None:
         """Report an event of this lease to the user's monitoring hooks.
 
@@ -189,14 +181,14 @@ class ClaimState:
             self.life.step(step, self.turnstile, self.claim, self.token, why)
 
     def is_over(self, now: float) -> bool:
-        """Return whether the lease has expired."""
+        """Return whether the lease has expired, was refuted to the second renewer, or has outlived its ticket."""
         if self.helper_deadline is not None:
-            # The second renewer may have extended the lease, or have been told that it has ended.
             until = self.helper_deadline()
-            self.deadline = min(self.deadline, now) if until == REFUTED else max(self.deadline, until)
-        if self.ticket is not None and not self.ended and self.ticket.is_over(now):
-            self.deadline = min(self.deadline, self.ticket.deadline)
-        return now >= self.deadline
+            if until == REFUTED:
+                return True
+            if now >= self.deadline:
+                self.deadline = max(self.deadline, until)
+        return now >= self.deadline or (self.ticket is not None and self.ticket.is_over(now))
 
     @property
     def needs_tombstone(self) -> bool:

@@ -14,7 +14,7 @@ from ..hooks.event import Hook, LeaseLife
 from ..messages import get_logger
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
 from ..runtime import Mailbox, Runtime
-from .claim_state import ClaimState, trusted_s
+from .claim_state import ClaimState, confirms, trusted_s
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases
 
@@ -42,6 +42,8 @@ class Session(EngineClient):
         self.owner = owner
         self.hooks = hooks
         self.held_leases = HeldLeases(runtime)
+        self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}
+        """What keeps this client's members in their groups, by the group's address and the member's payload."""
         # Whether to subscribe to the server's notifications before acquiring the first lock. Engines that tie locks to
         # a connection or session report a lost lock only that way.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
@@ -225,7 +227,7 @@ class Session(EngineClient):
 
     async def _renew_now(self, claim_state: ClaimState, give_up_at: float) -> ClaimStatus:
         self.refuse_closed()
-        claim = claim_state.claim
+        claim, was_held = claim_state.claim, claim_state.admitted
         (request,) = self.engine.renew([(claim_state.turnstile, claim)])
 
         async def attempt(timeout_s: float) -> tuple[float, ClaimStatus]:
@@ -239,7 +241,7 @@ class Session(EngineClient):
         sent, status = await self.retry(request.op, attempt, give_up_at)
         if status.state is State.GONE:
             claim_state.first_sent = None
-        elif claim_state.is_refuted_by(sent, status):
+        elif was_held and not confirms(status, claim_state.token):
             self.renewer.mark_refuted(claim_state)
             return ClaimStatus(State.GONE)
         else:
@@ -321,8 +323,8 @@ class Session(EngineClient):
             if claim_state.ended == "lost" or (not claim_state.ended and claim_state.is_over(now)):
                 raise LeaseLost(lost_message(claim_state, "it expired"))
             return
-        if now >= claim_state.deadline and claim_state.is_over(now):
-            renewer.end_as_lost(claim_state, "it expired")
+        if claim_state.is_over(now):
+            renewer.end_as_lost(claim_state, "it expired" if now >= claim_state.deadline else "it was not confirmed")
             raise LeaseLost(lost_message(claim_state))
         # The caller has stopped relying on the lease, so mark it as released even before the server is told.
         claim_state.ended = "released"

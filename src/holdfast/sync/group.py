@@ -99,7 +99,8 @@ class Membership(MembershipBase, Lease):
     """The lease with which this process is a member of a group. `Group.join` returns one.
 
     If the lease is lost, by an outage or an eviction, the process joins again in the background, as a member with a new
-    id and token. Until then the state is LOST, and `on_lost` and `wait_lost` report that as for any lease.
+    id and token. Until then the state is LOST. `on_lost` and `wait_lost` report the end of the present lease, so call
+    them again to learn of a later loss.
     """
 
     __slots__ = ()

@@ -8,7 +8,7 @@ import contextlib
 
 from ...errors import HoldfastError, LeaseLost
 from ...messages import get_logger
-from ..claim_state import ClaimState
+from ..claim_state import ClaimObserver, ClaimState
 from ..locks.lease import LeaseBase, hand_out
 from ..renewal.releases import pause_s
 from . import group
@@ -26,49 +26,75 @@ class MembershipBase(LeaseBase):
 
 
 async def join(membership: MembershipBase) -> None:
-    """Join the group, and stay in it from now on."""
-    await group.join(membership._session, membership._claim_state)
-    _Rejoiner(hand_out(membership)).follow(membership._claim_state)
+    """Join the group, and stay in it from now on.
+
+    A program may answer the loss of a membership by joining again itself. So the new membership replaces one of this
+    client that has the same payload and has been lost.
+    """
+    session, claim_state = membership._session, membership._claim_state
+    await group.join(session, claim_state)
+    rejoiner = _Rejoiner(hand_out(membership))
+    with session.mutex:
+        alike = session.rejoiners.setdefault(rejoiner.key, [])
+        replaced: _Rejoiner | None = next((one for one in alike if one.has_been_lost), None)
+        alike.append(rejoiner)
+    if replaced is not None:
+        session.renewer.release_unused(replaced.stop())
+    rejoiner.follow(claim_state)
 
 
 async def leave(membership: MembershipBase) -> None:
     """Leave the group for good. Raises `LeaseLost` if the member is out of it at the moment."""
-    session = membership._session
     if isinstance(rejoiner := membership._claim_state.observer, _Rejoiner):
-        with session.mutex:
-            rejoiner.has_left = True
-    await session.release(membership._claim_state)
+        rejoiner.stop()
+    await membership._session.release(membership._claim_state)
 
 
-class _Rejoiner:
+class _Rejoiner(ClaimObserver):
     """Observes the claims of one membership, and makes a new one whenever the last is lost."""
 
     def __init__(self, membership: MembershipBase) -> None:
-        self.has_left = False
         self._membership = membership
         self._session = membership._session
-        self._followed: dict[ClaimState, bool] = {}
+        self._first = first = membership._claim_state
+        self.key = first.turnstile.address, first.claim.payload
+        self._followed: ClaimState | None = None
+        self._is_stopped = False
+
+    @property
+    def has_been_lost(self) -> bool:
+        return bool(self._first.ended) or self._first.is_over(self._session.runtime.now())
+
+    def stop(self) -> ClaimState:
+        """Make no more claims, and return the last."""
+        rejoiners = self._session.rejoiners
+        with self._session.mutex:
+            if not self._is_stopped:
+                self._is_stopped = True
+                rejoiners[self.key].remove(self)
+                if not rejoiners[self.key]:
+                    del rejoiners[self.key]
+            return self._membership._claim_state
 
     def follow(self, claim_state: ClaimState) -> None:
-        self._followed[claim_state] = True
+        self._followed = claim_state
         claim_state.observer = self
         if claim_state.ended:
             self.on_ended(claim_state)
 
-    def on_wanted(self, claim_state: ClaimState) -> None:
-        """Do nothing, since nobody waits for a group."""
-
-    def may_release(self, claim_state: ClaimState) -> bool:
-        return False
-
     def on_ended(self, claim_state: ClaimState) -> None:
-        # Two threads may report the same end. Only the one that pops the claim goes on.
-        if self._followed.pop(claim_state, False) and claim_state.ended == "lost" and self._is_wanted:
+        with self._session.mutex:  # two threads may report the same end
+            if self._followed is not claim_state:
+                return
+            self._followed = None
+        if claim_state.ended == "lost" and self._is_wanted:
             self._session.runtime.spawn(self._rejoin(claim_state), "holdfast-rejoin")
+        else:
+            self.stop()
 
     @property
     def _is_wanted(self) -> bool:
-        return not self.has_left and not self._session.renewer.closing
+        return not self._is_stopped and not self._session.renewer.closing
 
     async def _rejoin(self, lost: ClaimState) -> None:
         session, address = self._session, lost.turnstile.address
@@ -84,7 +110,7 @@ class _Rejoiner:
                 await session.runtime.sleep(pause_s(session.runtime, lost))
                 continue
             with session.mutex:
-                if not self.has_left:
+                if not self._is_stopped:
                     self.follow(claim_state)
                     self._membership._rejoined(claim_state)
                     log.info("joined %s again (token %d)", address, claim_state.token)

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import base64
 import json
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ...errors import HoldfastError, LeaseLost, Misuse, Unsupported
 from ...model import NEVER_S, Claim, State, Turnstile
-from ..claim_state import ClaimState, confirms
+from ..claim_state import ClaimObserver, ClaimState, confirms
 from ..eviction import remove_claim
 from ..session import CLEANUP_S, Session, lost_message
 
@@ -77,7 +78,7 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     if claim_state.max_hold_s is not None:
         terms |= {"max_hold_s": claim_state.max_hold_s, "hold_s": claim_state.hold_until - session.runtime.now()}
     claim, turnstile = claim_state.claim, claim_state.turnstile
-    # Other releases take the last field for "renew the lease", and refuse a text that has more fields.
+    # Earlier versions refuse more fields. They read the last as "renew the lease", so `terms` must never be empty.
     fields = [session.engine.identity, turnstile.kind, turnstile.name, turnstile.capacity, claim.id, claim.weight,
               claim.ttl_s, claim_state.token, claim_state.openings, terms]  # fmt: skip
     return PREFIX + base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()
@@ -132,6 +133,9 @@ async def attach(session: Session, detached: Detached) -> None:
 
 
 async def _take_ticket(session: Session, ticket: ClaimState, detached: Detached) -> None:
+    for failed in list(session.renewer.unreleased.values()):
+        if failed.turnstile == ticket.turnstile:  # an earlier attempt of this client, whose release is still to be sent
+            await session.call(session.engine.leave(ticket.turnstile, failed.claim.id, True))
     # Queue behind the sender's ticket before removing it, so that the lock is never free for a copy of an older text.
     status = await session.enter(ticket, nowait=not detached.last_ticket)
     if status.state is State.WAITING:
@@ -167,18 +171,13 @@ def _refused(claim_state: ClaimState, why: str) -> LeaseLost:
     return LeaseLost(lost_message(claim_state))
 
 
-class _Together(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Together(ClaimObserver):
     """Ends an attached lease and its ticket together."""
 
     session: Session
     lease: ClaimState
     ticket: ClaimState
-
-    def on_wanted(self, claim_state: ClaimState) -> None:
-        """Do nothing: the holder of the lease decides when to release it."""
-
-    def may_release(self, claim_state: ClaimState) -> bool:
-        return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
         renewer = self.session.renewer

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from ... import model
 from ...errors import AcquireTimeout, Misuse, shown
-from ...model import State
+from ...model import NEVER_S, State
 from ..claim_state import ClaimState
 from ..session import Session
 
@@ -57,15 +57,15 @@ class Queue:
             raise timeout_of(claim_state)
         if len(session.claim_states) >= CROWD and not session.listening:
             await session.listen(deadline)
-        listened = session.listening
+        listened, is_new = session.listening, claim_state.deadline == NEVER_S
         status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
         if status.state is not State.ADMITTED and (await session.listen(deadline) or not listened):
             # If the client was not yet listening for notifications when it joined the queue, it may have missed "lock
             # granted". Ask the server for the current status.
             status = await session.renew_one(claim_state, deadline)
-        # A "lock granted" notification is reliable only if we sent our lock request just once. After a retry, it could
-        # refer to an earlier attempt whose lease has since expired.
-        trusts = not claim_state.unknown
+        # A "lock granted" notification is reliable only if we sent our lock request just once. After a retry, or if
+        # the claim has been in the queue before, it could refer to a place whose lease has since expired.
+        trusts = is_new and not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:
                 # This client is no longer in the lock's queue, so join it again. Either its entry expired during a long

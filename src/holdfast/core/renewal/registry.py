@@ -109,9 +109,11 @@ class ClaimRegistry(ABC):
             self.mark_gone(claim_state)
             return
         if claim_state.admitted and not confirms(status, claim_state.token):
-            if claim_state.is_refuted_by(sent, status):
+            # A reply may describe the time before the admission if its request was sent by then. Such a reply extends
+            # nothing, so the claim stays due and is asked about again.
+            if sent > claim_state.admitted_at:
                 self.mark_refuted(claim_state)
-            return  # an outdated reply extends nothing, so the claim stays due
+            return
         self.acknowledge(claim_state, sent, status)
         if self.helper is not None:
             self.helper.update(claim_state)
@@ -167,7 +169,9 @@ class ClaimRegistry(ABC):
         """End a lease that the engine has contradicted, and take its claim out of the queue."""
         engine = self.engine.capabilities.engine
         self.lose(claim_state, f"{engine} did not confirm the lease: it was evicted, or forgotten in a failover")
-        self.release_later(claim_state, self.runtime.now())
+        now = self.runtime.now()
+        claim_state.deadline = now + claim_state.claim.ttl_s  # the engine has just renewed the claim
+        self.release_later(claim_state, now)
 
     # The following methods handle the end of a lease.
 

@@ -19,7 +19,7 @@ from ...clock import monotonic
 from ...contract import Deliver
 from ...errors import HoldfastError, Unavailable
 from ...messages import get_logger
-from ...model import CHANGED, Signal
+from ...model import CHANGED, CHECK, Signal
 from .connections import RedisConnection
 from .protocol import ErrorReply, ReplyParser, pack, parse_signals, reply_or_error
 
@@ -220,7 +220,7 @@ class Deduplicator:
         self._delivered: dict[Signal, Signal] = {}
 
     def __call__(self, signal: Signal) -> None:
-        if signal.kind != CHANGED:
+        if signal.kind not in (CHANGED, CHECK):
             if self._delivered.setdefault(signal, signal) is not signal:
                 return
             if len(self._delivered) > REMEMBERED_SIGNALS:
