@@ -1,0 +1,129 @@
+"""The simulator finds the ways in which a client and its engine can disagree for good, also in Redis' scripts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from holdfast.core import engine_client, session
+from holdfast.core.groups import rejoining
+from holdfast.core.locks import detaching
+from holdfast.core.renewal import registry
+from holdfast.lab.servers.server import NotInstalled
+from holdfast.model import NEVER_S
+from simulator.backends import real_redis
+from simulator.protocols import KINDS, plan_of
+from simulator.simulation import run
+
+Patch = pytest.MonkeyPatch
+
+
+def in_scripts(patch: Patch, right: bytes, wrong: bytes) -> None:
+    edited = real_redis.edited
+    patch.setattr(real_redis, "edited", lambda source, constants: edited(source.replace(right, wrong), constants))
+
+
+def any_reply_renews(patch: Patch) -> None:
+    """A holder that is told that it waits takes that for a renewal."""
+    patch.setattr(registry, "confirms", lambda status, token: True)
+
+
+def counts_from_the_first_try(patch: Patch) -> None:
+    """A renewal that had to be repeated counts from its first attempt, and nobody looks whether the lease is over."""
+    retry = engine_client.EngineClient.retry
+
+    async def retried(self: Any, operation: str, *rest: Any) -> Any:
+        began = self.runtime.now()
+        reply = await retry(self, operation, *rest)
+        return (began, reply[1]) if operation == "renew" else reply
+
+    patch.setattr(engine_client.EngineClient, "retry", retried)
+    patch.setattr(session.Session, "stands", lambda self, claim_state: True)
+
+
+def nobody_admits_the_rest(patch: Patch) -> None:
+    """After a full batch of admissions, no renewal goes on."""
+    in_scripts(patch, b"if not admitted and (capacity or", b"if false and (capacity or")
+
+
+def nobody_asks_again(patch: Patch) -> None:
+    """A waiter keeps to the time that it was told, although the claims ahead of it have changed."""
+    patch.setattr(registry.ClaimRegistry, "check_now", lambda self, claim_state: None)
+
+
+def members_stay_out(patch: Patch) -> None:
+    patch.setattr(rejoining._Rejoiner, "on_ended", lambda self, claim_state: None)
+
+
+def everybody_gets_a_ticket(patch: Patch) -> None:
+    new = session.Session.new_claim_state
+
+    def own_ticket(self: Any, turnstile: Any, *rest: Any, **options: Any) -> Any:
+        if turnstile.name.startswith("attached:"):
+            turnstile = type(turnstile)("lock", f"attached:{self.new_id()}", 1)
+        return new(self, turnstile, *rest, **options)
+
+    patch.setattr(session.Session, "new_claim_state", own_ticket)
+
+
+def attach_drops_max_hold(patch: Patch) -> None:
+    async def never(*_: Any) -> float:
+        return NEVER_S
+
+    patch.setattr(detaching, "_hold_until", never)
+
+
+def attach_does_not_renew(patch: Patch) -> None:
+    parse = detaching.parse
+
+    def parsed(*given: Any) -> detaching.Detached:
+        detached = parse(*given)
+        detached.claim_state.renews = False
+        return detached
+
+    patch.setattr(detaching, "parse", parsed)
+
+
+def attach_writes_no_tombstone(patch: Patch) -> None:
+    parse = detaching.parse
+
+    def parsed(*given: Any) -> detaching.Detached:
+        detached = parse(*given)
+        detached.claim_state.unknown = False
+        return detached
+
+    patch.setattr(detaching, "parse", parsed)
+
+
+def found(protocol: str, seed: int) -> set[str]:
+    return {one.kind for verdict in run(plan_of(protocol, seed)).verdicts for one in verdict.violations}
+
+
+BUGS = [
+    ("long-holds", any_reply_renews, "holds, but the engine says that it waits", 300),
+    ("lock", counts_from_the_first_try, "ended lease", 365),
+    ("crowd@redis", nobody_admits_the_rest, "fits, but is not admitted", 27),
+    ("rate", nobody_asks_again, "sleeps past its turn", 1890),
+    ("rate@redis", nobody_asks_again, "sleeps past its turn", 555),
+    ("group", members_stay_out, "is not in its group", 1),
+    ("detach", everybody_gets_a_ticket, "two at once", 1),
+    ("detach", attach_drops_max_hold, "too long", 1),
+    ("detach", attach_does_not_renew, "lost", 65),
+    ("detach", attach_writes_no_tombstone, "left and stands", 640),
+]
+"""Each bug with the protocol and the kind of violation that show it, and the seed at which the search begins."""
+
+
+@pytest.mark.parametrize(("protocol", "plant", "kind", "begin"), BUGS, ids=lambda one: getattr(one, "__name__", None))
+def test_a_planted_disagreement_is_found(protocol: str, plant: Callable[[Patch], None], kind: str, begin: int) -> None:
+    try:
+        KINDS[protocol].backend.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    with Patch.context() as patch:
+        plant(patch)
+        seed = next((seed for seed in range(begin, begin + 3000) if kind in found(protocol, seed)), None)
+    assert seed is not None
+    assert not found(protocol, seed), "without the bug, the same seed is fine"
