@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import psycopg
 from psycopg import pq
 
-from holdfast.engines.postgres import errors, target
+from holdfast.engines.postgres import errors, listener, target
 from holdfast.engines.postgres.system import System
 
+from ..environment import Environment
 from ..network import Route
 from ..scheduler import Process
 from . import green_threads
@@ -34,15 +35,20 @@ _KERNELS = Process()
 
 
 class Stream:
-    """One direction of a TCP connection. A message that is lost holds up all later ones for good."""
+    """One direction of a TCP connection. A message that is lost holds up all later ones for good.
 
-    def __init__(self, route: Route, receive: Callable[[Any], None]) -> None:
-        self._route, self._receive = route, receive
+    A listener finds that out by a ping and its timeout, so the disturbance outlasts the fault by that time.
+    """
+
+    def __init__(self, environment: Environment, route: Route, receive: Callable[[Any], None]) -> None:
+        self._environment, self._route, self._receive = environment, route, receive
         self.numbers = itertools.count()
         self._next = 0
         self._early: dict[int, Any] = {}
 
     def send(self, message: Any) -> None:
+        if self._route.loss:
+            self._environment.disturb(self._environment.scheduler.now + 2 * listener.PING_S)
         self._route.carry(_KERNELS, self.arrive, (next(self.numbers), message))
 
     def arrive(self, numbered: tuple[int, Any]) -> None:
@@ -67,7 +73,8 @@ class Libpq:
         self._threads, self._server, self._host = system.threads, server, host
         self._there = server.environment.request_routes[host][0]
         self._back = server.environment.reply_routes[host][0]
-        self._requests, self._replies = Stream(self._there, self._serve), Stream(self._back, self._arrive)
+        self._requests = Stream(server.environment, self._there, self._serve)
+        self._replies = Stream(server.environment, self._back, self._arrive)
         self._session: Session | None = None
         self._is_reset = False
         self._commands: list[Command] = []
