@@ -123,6 +123,17 @@ def test_a_planted_bug_is_found_in_a_run_that_passes_without_it(name: str) -> No
     assert run(plan).violations == []
 
 
+@pytest.mark.slow
+def test_a_crash_that_undoes_a_release_costs_the_next_holder_its_lease_and_nothing_else() -> None:
+    for calm in plans("contention@postgres", (), {**LONG, "rounds": 1, "work_s": 5.0}):
+        left_at = next(event["at"] for event in run(calm).events if event["what"] == "left")
+        outcome = run(calm.but(faults=(Fault(left_at + 0.01, "crash", SERVER, 0.05),)))
+        assert outcome.violations == []
+        if any(event["what"] == "lost" and event["why"] == "told" for event in outcome.events):
+            return
+    pytest.fail("no crash undid a release")
+
+
 def test_the_reach_counts_statements_but_not_their_parts() -> None:
     text = """CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS $$
     DECLARE n int := 1;
