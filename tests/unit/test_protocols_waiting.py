@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from scripted import LOCK, START_S, Runtime, done, request_lost, says
@@ -90,6 +91,23 @@ def test_the_renewer_keeps_a_waiters_place_and_tells_it_what_it_heard(runtime: R
     take(runtime, claim_state)
     assert runtime.time == START_S + 15
     assert queue(runtime) == [claim_state.claim.id]
+
+
+def test_missed_signals_cause_no_renewal_of_a_claim_that_is_still_entering(runtime: Runtime) -> None:
+    """The renewal could overtake the `enter`, and its reply would end a lease that the engine has granted."""
+    claim_state = new(runtime)
+    claim_state.observer = Mock()
+    goes(runtime)()
+    due: list[float] = []
+
+    def slow(do: Any) -> Any:
+        runtime.session.resync()
+        due.append(claim_state.due)
+        return do()
+
+    runtime.answers["enter"] = [slow]
+    take(runtime, claim_state)
+    assert due == [model.NEVER_S]
 
 
 def test_an_answer_from_before_signals_were_missed_puts_off_no_look(runtime: Runtime) -> None:

@@ -116,7 +116,9 @@ class Renewer(ClaimRegistry):
         self._may_check_at = now + len(self.claim_states) // CHECKED_CLAIMS * CHECK_PAUSE_S
         self.signals_missed_at = now
         for claim_state in list(self.claim_states.values()):
-            if not claim_state.admitted and claim_state.deadline < NEVER_S:
+            if claim_state.deadline == NEVER_S and not claim_state.admitted:
+                continue  # its `enter` is under way, and a renewal that overtook it would be answered "gone"
+            if not claim_state.admitted:
                 claim_state.check_at = now
             elif claim_state.observer is not None:
                 # We may have missed a notification that another client is waiting for a lock that we hold. Renew the
