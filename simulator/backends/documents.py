@@ -42,7 +42,6 @@ CONSTANTS: Choices = {
         "engine.RENEWALS_AT_ONCE": (1, 2),
         "following.LEFT_KEPT": (0, 1),
         "link_operations.LOOK_S": (1.0,),
-        "link_operations.WAIT_S": (1.0, 3.0),
         "links.AT_ONCE": (1, 2),
         "news.HELD_S": (0.1,),
         "news.MOST_EARLY": (0, 1),
@@ -62,6 +61,10 @@ CONSTANTS: Choices = {
 
 LONGEST_POLL = 1.25
 """The longest pause between two polls, as a multiple of the planned one."""
+
+
+def features_of(plan: Plan) -> Features:
+    return Random(f"{plan.seed}:store").choice(FEATURES)
 
 
 def notice_s(plan: Plan, features: Features) -> float:
@@ -94,7 +97,7 @@ class Documents(Backend):
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
         (clock,) = environment.server_clocks
-        features = Random(f"{environment.plan.seed}:store").choice(FEATURES)
+        features = features_of(environment.plan)
         self.server = DocumentServer(environment.scheduler, clock, features)
         self.notice_s = notice_s(environment.plan, features)  # type: ignore[misc]
 

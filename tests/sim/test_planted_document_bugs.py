@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import pytest
 
 from holdfast.engines.common.queue_change import QueueChange, QueueEntry
-from holdfast.engines.document import timing
+from holdfast.engines.document import client, timing
+from holdfast.engines.document.news import News
 from holdfast.engines.document.stores.memory import MemoryStore
+from holdfast.engines.document.token_floor import TokenFloor
+from simulator import scheduler
+from simulator.backends.documents import features_of
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
 
-SEEDS = 1500
+SEEDS = 20_000
+"""Of these seeds, only those run that have what a bug needs."""
 
 
 def trusts_clocks(patch: pytest.MonkeyPatch) -> None:
@@ -62,26 +67,95 @@ def passes_the_line(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QueueChange, "admit", last_first)
 
 
+def trusts_an_old_reading(patch: pytest.MonkeyPatch) -> None:
+    """A lease expires by a reading of the store's clock that is older than its renewal."""
+    patch.setattr(client, "needs_reading", lambda *_: False)
+
+
+def keeps_leases_of_the_future(patch: pytest.MonkeyPatch) -> None:
+    """After a step back, a dead holder's lease lasts until the clock has caught up."""
+    patch.setattr(client, "corrected", lambda state, moment: state)
+
+
+def forgets_deleted_tokens(patch: pytest.MonkeyPatch) -> None:
+    """A queue is deleted without raising the floor."""
+    patch.setattr(TokenFloor, "cover", lambda *_: iter(()))
+
+
+def never_hastens(patch: pytest.MonkeyPatch) -> None:
+    """A waiter that becomes the first is not told to ask again."""
+    patch.setattr(News, "_hasten", lambda *_: None)
+
+
+def polls_for_ever(patch: pytest.MonkeyPatch) -> None:
+    """A client goes on polling for a claim that expired or was detached."""
+    patch.setattr(News, "_is_given_up", lambda *_: False)
+    patch.setattr(scheduler, "MOST_STEPS", 20_000)
+
+
+def is_tame(plan: Plan) -> bool:
+    return plan.tame
+
+
+def has_no_clock(plan: Plan) -> bool:
+    return plan.tame and not features_of(plan).tells_time
+
+
+def steps_back(plan: Plan) -> bool:
+    far = any(fault.kind == "step back" and -fault.size > plan.ttl_s for fault in plan.faults)
+    return far and plan.tame and features_of(plan).tells_time
+
+
+def steps_back_and_kills(plan: Plan) -> bool:
+    return steps_back(plan) and plan.has("kill") and plan.ttl_s < 1 and any(one.size < -1000 for one in plan.faults)
+
+
+def has_few_long_waits(plan: Plan) -> bool:
+    return (plan.ttl_s, plan.hosts, plan.tasks, plan.permits[0], plan.idle_until) == (60, 2, 2, 2, 0)
+
+
+def idles(plan: Plan) -> bool:
+    return plan.idle_until > 100_000 and not features_of(plan).watches
+
+
 def found(plan: Plan) -> set[str]:
     return {verdict.name for verdict in run(plan).verdicts if not verdict.ok}
 
 
+def assert_is_found(plant: Callable[[pytest.MonkeyPatch], None], checker: str, plans: Iterable[Plan]) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        plant(patch)
+        failing = next((plan for plan in plans if checker in found(plan)), None)
+    assert failing is not None
+    assert not found(failing), "without the bug, the same seed is fine"
+
+
 @pytest.mark.parametrize(
-    ("protocol", "plant", "checker"),
+    ("workload", "plant", "checker", "needs"),
     [
-        ("documents", trusts_clocks, "admission"),
-        ("documents", ends_early, "admission"),
-        ("documents", writes_blindly, "admission"),
-        ("documents", passes_the_line, "fairness"),
+        ("lock", trusts_clocks, "admission", has_no_clock),
+        ("lock", ends_early, "admission", has_no_clock),
+        ("lock", writes_blindly, "admission", is_tame),
+        ("lock", passes_the_line, "fairness", is_tame),
+        ("lock", trusts_an_old_reading, "admission", steps_back),
+        pytest.param("lock", keeps_leases_of_the_future, "progress", steps_back_and_kills, marks=pytest.mark.slow),
+        ("semaphore", forgets_deleted_tokens, "tokens", steps_back),
+        ("detach", polls_for_ever, "run", idles),
     ],
     ids=lambda one: getattr(one, "__name__", str(one)),
 )
 def test_a_bug_planted_in_the_document_engine_is_found(
-    protocol: str, plant: Callable[[pytest.MonkeyPatch], None], checker: str, monkeypatch: pytest.MonkeyPatch
+    workload: str,
+    plant: Callable[[pytest.MonkeyPatch], None],
+    checker: str,
+    needs: Callable[[Plan], bool],
 ) -> None:
-    with monkeypatch.context() as patch:
-        plant(patch)
-        plans = (plan_of(protocol, seed) for seed in range(1, SEEDS))
-        failing = next((plan for plan in plans if checker in found(plan)), None)
-    assert failing is not None
-    assert not found(failing), "without the bug, the same seed is fine"
+    plans = (plan_of(f"{workload}@documents", seed) for seed in range(1, SEEDS))
+    assert_is_found(plant, checker, filter(needs, plans))
+
+
+@pytest.mark.slow
+def test_a_waiter_that_is_not_told_to_ask_again_is_found() -> None:
+    plans = filter(has_few_long_waits, (plan_of("rate@documents", seed) for seed in range(1, 5 * SEEDS)))
+    calm = (plan.but(faults=(), rounds=3, think_s=0.0) for plan in plans if features_of(plan).watches)
+    assert_is_found(never_hastens, "agreement", calm)
