@@ -83,7 +83,7 @@ class LuaMeter:
         for path in _paths():
             counted = frozenset(place.line for place in places if place.path == path)
             missed = frozenset(place.line for place in places - marks if place.path == path)
-            yield FileReach(f"engines/{path.parent.name}, Lua", path, counted, missed)
+            yield FileReach(f"scripts/{path.parent.name}", path, counted, missed)
 
 
 def _paths() -> list[Path]:
