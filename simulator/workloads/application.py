@@ -68,9 +68,10 @@ class Application(Workload):
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         verdict = Verdict("hooks")
         for host in hosts:
-            for life in host.memory.get("lives", {}).values() if host.process is not None else ():
+            going_on = {one.life._id for one in host.session.claim_states.values() if one.life is not None}
+            for id, life in host.memory.get("lives", {}).items() if host.process is not None else ():
                 kinds = " ".join(event.kind for event in life)
-                goes_on = life[-1].kind not in ENDS + NOT_HELD and life[-1].claim.id in host.session.claim_states
+                goes_on = life[-1].kind not in ENDS + NOT_HELD and id in going_on
                 verdict.checked += 1
                 if not LIFE.fullmatch(f"{kinds} lost" if goes_on else kinds):
                     verdict.add("order", f"the hook of {host.name} saw on {life[0].turnstile.address}: {kinds}")

@@ -20,7 +20,7 @@ from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
 
-SEEDS = range(1, 600)
+SEEDS = range(1, 1500)
 
 
 class Bug(NamedTuple):
@@ -54,6 +54,9 @@ BUGS = {
     ),
     "the last request is not withdrawn": Bug(
         "hand-over", "requests: left", hand_over, "hand_over", "await asking.withdraw()", "pass"
+    ),
+    "a leader whose record was replaced is never asked": Bug(
+        "hand-over", "progress", election, "read_state", "record.token >= leader.token", "record.token == leader.token"
     ),
     "an update is not published": Bug(
         "leader-records", "records: outdated", election.Candidacy, "update", "await cells.put(", "("
@@ -105,7 +108,11 @@ def violations(plan: Plan) -> list[str]:
     return [f"{verdict.name}: {kind}" for verdict in run(plan).verdicts for kind in verdict.counts]
 
 
-SLOW = ("a request reaches later leaders", "nobody steps aside for the named successor")
+SLOW = (
+    "a request reaches later leaders",
+    "nobody steps aside for the named successor",
+    "a leader whose record was replaced is never asked",
+)
 
 
 @pytest.mark.parametrize(

@@ -343,6 +343,8 @@ class ElectionState(NamedTuple):
     leader: Leader | None
     waiting: Sequence[ClaimView]
     first_end_s: float
+    began: bool
+    """Whether the leader is past storing its record."""
 
 
 async def read_state(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> ElectionState:
@@ -353,7 +355,10 @@ async def read_state(session: Session, turnstile: Turnstile, give_up_at: float =
     snapshot = await session.call(session.engine.look(turnstile), give_up_at)
     leader = _leader_of(snapshot.admitted[0], record, session.runtime.wall()) if snapshot.admitted else None
     end_s = min((claim.remaining_s for claim in snapshot.claims), default=NEVER_S)
-    return ElectionState(leader, snapshot.waiting, end_s)
+    # During a failover, a leader on the old primary can replace the record of the one that stays. That one has begun,
+    # or else its campaign is refused.
+    began = leader is not None and record is not None and record.token >= leader.token
+    return ElectionState(leader, snapshot.waiting, end_s, began)
 
 
 def _leader_of(claim: ClaimView, record: LeadershipRecord | None, wall: float) -> Leader:

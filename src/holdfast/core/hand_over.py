@@ -229,8 +229,7 @@ class _Asking:
         return any(self._to is None or is_named(self._to, owner) for owner in seen.waiting.values())
 
     async def _look(self) -> tuple[_QueueState, float]:
-        leader, waiting, end_s = await election.read_state(self._session, self._rules.turnstile)
-        began = leader is not None and leader.since is not None
+        leader, waiting, end_s, began = await election.read_state(self._session, self._rules.turnstile)
         if leader is not None and not began:
             # The election's winner has not yet recorded on the server that it has started to lead. We get no
             # notification when it does, so poll again soon.
