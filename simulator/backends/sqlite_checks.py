@@ -14,13 +14,16 @@ from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.lab.checkers import Verdict
 from holdfast.model import Claim, ClaimStatus, Snapshot, State, Turnstile
 
-from ..plan import Plan
+from ..plan import Fault, Plan
 from .sqlite_machine import SLOWEST, Machine
 
 T = TypeVar("T")
 
-HARMLESS = ("kill", "kill in a write", "kill before signals", "interrupt", "wall")
+HARMLESS = ("kill", "kill in a write", "interrupt", "wall")
 """The faults during which a death must be noticed in time. Any other one may stop a waiter or block the file."""
+
+LOSE_SIGNALS = ("lose signals", "kill before signals")
+"""After these faults a waiter may not know which process has attached a lease, until its own next renewal."""
 
 STEPS = 10
 """How many delays of a thread may pass between a waiter's request, or a death, and the commit that admits it."""
@@ -100,10 +103,14 @@ class EndedClaims:
         if not addresses or machine.is_alive(inbox):  # without a lock file, only the leases count
             return
         now = machine.scheduler.now
-        if not any(one.kind not in HARMLESS and one.at <= now <= one.until + bound_s for one in self._plan.faults):
+        if not any(self._excuses(fault, now - bound_s, now) for fault in self._plan.faults):
             for address in addresses:
                 self._check_first_waiter(address, now - bound_s, machine.uptime() - bound_s)
         machine.scheduler.at(now + bound_s, None, self._probe, inbox)
+
+    def _excuses(self, fault: Fault, since: float, now: float) -> bool:
+        after_s = self._plan.ttl_s / 2 if fault.kind in LOSE_SIGNALS else 0.0
+        return fault.kind not in HARMLESS and fault.at <= now and since <= fault.until + after_s
 
     def _check_first_waiter(self, address: str, died_before: float, entered_before: float) -> None:
         self.verdict.checked += 1

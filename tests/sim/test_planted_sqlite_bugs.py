@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import sys
 import textwrap
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import pytest
@@ -14,7 +14,7 @@ from holdfast.engines.sqlite import file
 from holdfast.engines.sqlite.claims import ClaimsTransaction
 from holdfast.engines.sqlite.listener import SignalListener
 from holdfast.engines.sqlite.turnstile import TurnstileTransaction
-from simulator.plan import Plan
+from simulator.plan import Fault, Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
 
@@ -99,7 +99,6 @@ BUGS = (
     Bug(looks_at_one_batch, "group", "ended claims", KILLS, 18),
     Bug(watches_one_batch, "semaphore", "ended claims", KILLS, 99),
     Bug(overlooks_a_dead_waiter, "rwlock", "ended claims", KILLS, 322),
-    Bug(overlooks_an_attach, "detach", "ended claims", KILLS, 4677),
     Bug(lets_waiters_oversleep, "rate", "agreement", (), 1),
     Bug(ignores_an_overflow, "crowd", "agreement", (), 9),
     Bug(ignores_a_reboot, "lock", "progress", ("reboot", "power cut"), 17),
@@ -120,3 +119,20 @@ def test_a_bug_planted_in_the_sqlite_engine_is_found(bug: Bug, monkeypatch: pyte
         failing = next((plan for plan in likely if bug.checker in found(plan)), None)
     assert failing is not None
     assert bug.checker not in found(failing), "without the bug, the same seed is fine"
+
+
+def kills_after_an_attach() -> Iterator[Plan]:
+    """Yield runs whose one fault kills a process just after it has attached a lease. Chance rarely does that."""
+    for seed in range(1, 200):
+        plan = plan_of("detach@sqlite", seed).but(faults=())
+        for event in run(plan).events:
+            if event["what"] == "own" and "token" not in event:
+                yield plan.but(faults=(Fault(event["at"] + 1e-6, "kill", int(event["who"][1:]), plan.ttl_s),))
+
+
+def test_a_waiter_that_overlooks_an_attach_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        overlooks_an_attach(patch)
+        failing = next((plan for plan in kills_after_an_attach() if "ended claims" in found(plan)), None)
+    assert failing is not None
+    assert "ended claims" not in found(failing), "without the bug, the same run is fine"

@@ -8,6 +8,7 @@ import queue
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -148,6 +149,17 @@ def test_a_waiter_notices_the_death_of_a_process_that_attached_the_lease(path: P
     with dying_client(engine) as other:
         other.call(*engine.renew([(LOCK, Claim("c0", 1, 600.0, other.inbox))]), 30.0)
     assert heard.get(timeout=60) == Signal(ADMITTED, "mine")
+    link.close()
+
+
+def test_a_waiter_asks_again_if_the_holder_died_between_its_release_and_the_signal(engine: SqliteEngine) -> None:
+    link, asked_again = engine.blocking_link(), threading.Event()
+    link.listen(lambda signal: None, asked_again.set)
+    with dying_client(engine) as other:
+        other.call(engine.enter(LOCK, Claim("held", 1, 600.0, other.inbox), False), 30.0)
+        link.call(engine.enter(LOCK, Claim("mine", 1, 600.0, link.inbox), False), 30.0)
+        other._process._run(engine.leave(LOCK, "held", False).body, 30.0, None)
+    assert asked_again.wait(60)
     link.close()
 
 

@@ -45,6 +45,9 @@ If another wait starts soon, that saves waking the thread.
 
 DATAGRAM_BYTES = 1 << 16
 
+MISSED = "missed"
+"""The kind of a signal that stays within this engine: other signals for the receiver may have been lost."""
+
 
 class SignalListener:
     """Receives notifications about locks from other processes, and passes them to a callback."""
@@ -118,6 +121,9 @@ class SignalListener:
         if signal.kind == ATTACHED:
             inbox, _, address = signal.key.partition(" ")
             self.watcher.include(address, inbox)
+        elif signal.kind == MISSED:
+            if self._resync is not None:
+                self._resync()
         elif deliver is not None:
             if signal.kind == model.ADMITTED:
                 self.watcher.forget(Signal(model.NUDGE, signal.key))

@@ -21,7 +21,7 @@ from ...messages import get_logger
 from ...model import Signal, Turnstile
 from .claims import ATTACHED
 from .database import NO_FILE
-from .listener import SignalListener
+from .listener import MISSED, SignalListener
 from .signals import SignalPort
 from .system import Liveness, OperatingSystem
 from .turnstile import TurnstileTransaction
@@ -256,8 +256,7 @@ class SqliteProcess:
                 signal_socket = self._system.signal_port(self.inbox)
                 self._file = self._database.file
                 with contextlib.suppress(Unavailable):
-                    for inbox in self._system.dead_processes(None):
-                        self._clean_up_after(inbox, timeout_s, signal_socket)
+                    self._clean_up_dead(None, timeout_s, signal_socket)
             except OSError as error:
                 raise Unavailable(f"{self._folder} cannot be used: {error.strerror}") from error
             self._socket = signal_socket
@@ -296,8 +295,18 @@ class SqliteProcess:
         signal_socket = self._socket
         if signal_socket is not None:
             with contextlib.suppress(HoldfastError, OSError):
-                for inbox in self._system.dead_processes(inboxes):
-                    self._clean_up_after(inbox, timeout_s, signal_socket)
+                self._clean_up_dead(inboxes, timeout_s, signal_socket)
+
+    def _clean_up_dead(self, among: list[str] | None, timeout_s: float, signal_socket: SignalPort) -> None:
+        found = False
+        try:
+            for inbox in self._system.dead_processes(among):
+                self._clean_up_after(inbox, timeout_s, signal_socket)
+                found = True
+        finally:
+            # A process may have died between a commit and its signals.
+            for inbox in self._system.clients() if found else ():
+                self._send(signal_socket, inbox, [Signal(MISSED)])
 
     def _clean_up_after(self, inbox: str, timeout_s: float, signal_socket: SignalPort) -> None:
         """Release all locks of the dead process whose client id is ``inbox``, and delete the socket on which
