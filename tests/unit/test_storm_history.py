@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from holdfast import HoldfastError
 from holdfast.lab import history
 from holdfast.lab.checkers import CHECKERS
 from holdfast.lab.servers import aws, eventually
@@ -272,3 +273,11 @@ def test_a_postgresql_that_the_environment_names_is_not_on_this_machine(monkeypa
     monkeypatch.setenv("PGHOST", "far.example")
     assert not is_local("postgresql:///x")
     assert is_local("postgresql://localhost/x")
+
+
+def test_a_storm_ends_if_its_server_comes_back_on_another_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("holdfast.lab.storm.nemesis.time", SimpleNamespace(sleep=lambda seconds: None))
+    server = SimpleNamespace(port=1, kill=lambda: None, start=lambda: setattr(server, "port", 2))
+    crew = SimpleNamespace(target=SimpleNamespace(servers=[server]), write=lambda *args, **fields: None, members=[])
+    with pytest.raises(HoldfastError, match="did not come back on its port 1"):
+        Nemesis(StormPlan(("counter",), ("restart",), 1.0, 1, 1), crew, None, [])._restart()

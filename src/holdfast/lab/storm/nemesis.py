@@ -264,11 +264,18 @@ class Nemesis:
     def _restart(self) -> None:
         """Kill a server, and start it again with the data that it had saved."""
         server = self.chance.choice(self.crew.target.servers)
-        self._fault("restart", f"server {server.port}")
+        port = server.port
+        self._fault("restart", f"server {port}")
         server.kill()
         time.sleep(self.chance.uniform(0.0, 1.0))
         server.start()
-        self.crew.write("healed", kind="restart", of=f"server {server.port}")
+        if server.port != port:
+            # A server that does not come up is tried on another port, where no member would find it.
+            raise HoldfastError(
+                f"the server did not come back on its port {port} after a restart: the port was taken, or the machine "
+                "is too busy; try again, or leave out the fault 'restart'"
+            )
+        self.crew.write("healed", kind="restart", of=f"server {port}")
         for member in self.crew.members:
             self._let_recover(member)
 
