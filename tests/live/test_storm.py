@@ -219,7 +219,7 @@ from holdfast.model import ClaimStatus, State
 handle_reply = ClaimRegistry.handle_reply
 ClaimRegistry.mark_gone = lambda self, claim_state: None
 ClaimRegistry.handle_reply = lambda self, claim_state, status, sent: handle_reply(
-    self, claim_state, ClaimStatus(State.ADMITTED) if claim_state.admitted else status, sent
+    self, claim_state, ClaimStatus(State.ADMITTED, claim_state.token) if claim_state.admitted else status, sent
 )
 """
 
