@@ -46,16 +46,12 @@ class GroupHealth(Application):
         return UNBOUNDED
 
     async def round(self, host: Host) -> bool:
-        group, now = SimulatedClient(host).group("x"), lambda: host.environment.scheduler.now
+        group = SimulatedClient(host).group("x")
         with Attempt(host, "group:x", 0) as attempt:
-            async with await group.join(ttl_s=TTL_S) as lease, await group.health() as health:
-                since = now()
+            async with await group.join(ttl_s=TTL_S) as lease:
                 with attempt.holding(lease):
-                    for _ in range(LOOKS):
-                        await host.runtime.sleep(LOOK_EVERY_S)
-                        _check_view(host, health)
-                        alive, suspects = ([one.id for one in some] for some in (health.alive(), health.suspects()))
-                        host.note("health", alive=alive, suspects=suspects, since=since, of=now() - health.age_s)
+                    async with await group.health() as health:
+                        await _follow(host, health)
         return attempt.acquired
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
@@ -65,6 +61,16 @@ class GroupHealth(Application):
         if is_fast and all(fault.kind == "kill" for fault in plan.faults):
             verdicts.append(check_suspicions(events))
         return verdicts
+
+
+async def _follow(host: Host, health: Health) -> None:
+    scheduler = host.environment.scheduler
+    since = scheduler.now
+    for _ in range(LOOKS):
+        await host.runtime.sleep(LOOK_EVERY_S)
+        _check_view(host, health)
+        alive, suspects = ([one.id for one in some] for some in (health.alive(), health.suspects()))
+        host.note("health", alive=alive, suspects=suspects, since=since, of=scheduler.now - health.age_s)
 
 
 def _check_view(host: Host, health: Health) -> None:
