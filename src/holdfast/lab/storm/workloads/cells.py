@@ -65,11 +65,7 @@ class CellWorkload(Workload):
         """Read the test's shared value without holding its lock, and record the result in the test's history."""
         with self.recorder.call("read", KEY) as done:
             found = self.cell.read([])
-            done["value"] = _text(found.value)
-            # The quorum engine replicates data over several Redis servers, and its reads may report an outdated
-            # version number. So record the version only for other engines.
-            if self.client.capabilities.engine != "quorum":
-                done["version"] = found.version
+            done |= {"value": _text(found.value), "version": found.version}
 
     def _write_some(self, lease: Lease) -> None:
         """Write a test's lock-protected value a random number of times, and log each operation.
