@@ -9,7 +9,7 @@ from holdfast.core.claim_state import ClaimState
 from holdfast.core.groups import group as groups
 from holdfast.core.groups import rejoining
 from holdfast.core.groups.failure_detector import THRESHOLD
-from holdfast.core.groups.rejoining import MembershipBase
+from holdfast.core.groups.rejoining import MemberLeaseBase
 from holdfast.core.groups.roster import Member
 from holdfast.core.groups.watch import LOOK_S
 from holdfast.engines.memory import CAPABILITIES
@@ -30,7 +30,7 @@ def group(name: str) -> Turnstile:
     return groups.group_turnstile(CAPABILITIES, name)
 
 
-class Membership(MembershipBase):
+class Membership(MemberLeaseBase):
     """A membership that records each of its leases in the history. Its payload identifies it."""
 
     held: Held

@@ -217,7 +217,7 @@ def test_a_signal_to_the_place_of_a_try_whose_answer_was_lost_admits_nobody_to_a
     assert runtime.time == START_S + 9, "as long as the newcomer holds it, it is not ours"
 
 
-def test_a_claim_that_goes_between_its_signal_and_its_holders_waking_is_held_by_nobody(runtime: Runtime) -> None:
+def test_a_claim_that_goes_between_its_signal_and_its_holders_waking_enters_again(runtime: Runtime) -> None:
     """Evicted in that moment, and the renewer hears of it first."""
     claim_state = new(runtime)
     told: list[str] = []
@@ -229,9 +229,9 @@ def test_a_claim_that_goes_between_its_signal_and_its_holders_waking_is_held_by_
 
     runtime.at(1.0, evicted)
     take(runtime, claim_state)
-    assert claim_state.ended == "lost"
-    assert told == ["lost"]
-    assert claim_state.claim.id not in runtime.session.claim_states
+    assert (claim_state.ended, told) == ("", [])
+    assert runtime.ops().count("enter") == 2
+    assert [claim.id for claim in runtime.look().admitted] == [claim_state.claim.id]
 
 
 def test_an_answer_from_before_its_admission_takes_no_token_from_a_holder(runtime: Runtime) -> None:

@@ -41,7 +41,7 @@ SECTIONS = {
             "core.election: Leader* Candidate*",
             "core.changes: FailoverChange*",
         ],
-        "Groups": ["sync: Group* Membership* Health*", "core.groups.roster: Member* MemberEvent*"],
+        "Groups": ["sync: Group* MemberLease* Health*", "core.groups.roster: Member* MemberEvent*"],
         "Partitions": [
             "sync: Partitions* Share* PartitionLease*",
             "core.partitions.membership: Participant*",
@@ -50,7 +50,7 @@ SECTIONS = {
         "Errors": [": HoldfastError AcquireTimeout LeaseLost StaleToken Unavailable OutcomeUnknown Unsupported Misuse"],
         "asyncio and trio": [
             "aio: connect Client Lock RWLock Lease StickyLease Both Cell OpenCell Election Leadership",
-            "aio: Group Membership Health Partitions Share PartitionLease",
+            "aio: Group MemberLease Health Partitions Share PartitionLease",
             "aio.rate_limit: RateLimit",
         ],
     },

@@ -8,7 +8,7 @@ from .both import Both
 from .cell import Cell, OpenCell
 from .client import Client, connect
 from .election import Election, Leadership
-from .group import Group, Health, Membership
+from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lock import Lock, RWLock
 from .partitions import PartitionLease, Partitions, Share
@@ -23,7 +23,7 @@ __all__ = [
     "Leadership",
     "Lease",
     "Lock",
-    "Membership",
+    "MemberLease",
     "OpenCell",
     "PartitionLease",
     "Partitions",

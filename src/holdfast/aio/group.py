@@ -11,7 +11,7 @@ from ..core.groups import group as groups
 from ..core.groups import rejoining
 from ..core.groups.failure_detector import THRESHOLD
 from ..core.groups.group import HealthBase
-from ..core.groups.rejoining import MembershipBase
+from ..core.groups.rejoining import MemberLeaseBase
 from ..core.groups.roster import Member, MemberEvent
 from ..model import Turnstile
 from .lease import Lease
@@ -27,7 +27,7 @@ class Group:
     def __init__(self, client: AsyncClientBase, turnstile: Turnstile) -> None:
         self._client, self._turnstile = client, turnstile
 
-    async def join(self, payload: bytes = b"", ttl_s: float | None = None) -> Membership:
+    async def join(self, payload: bytes = b"", ttl_s: float | None = None) -> MemberLease:
         """Add this process to the group, and return its membership.
 
         The membership lasts until it is released or the client is closed, also beyond an outage. Discarding the
@@ -37,7 +37,7 @@ class Group:
         leases to a client session, such as ZooKeeper, it is the session timeout.
         """
         session = self._client.session
-        membership = Membership(session, groups.new_member(session, self._turnstile, payload, ttl_s))
+        membership = MemberLease(session, groups.new_member(session, self._turnstile, payload, ttl_s))
         await rejoining.join(membership)
         return membership
 
@@ -93,7 +93,7 @@ class Group:
         return health
 
 
-class Membership(MembershipBase, Lease):
+class MemberLease(MemberLeaseBase, Lease):
     """The lease with which this process is a member of a group. `Group.join` returns one.
 
     If the lease is lost, by an outage or an eviction, the process joins again in the background, as a member with a new

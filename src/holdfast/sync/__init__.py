@@ -6,7 +6,7 @@ from .both import Both
 from .cell import Cell, OpenCell
 from .client import Client, connect
 from .election import Election, Leadership
-from .group import Group, Health, Membership
+from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lifetime import whoami
 from .lock import Lock, RWLock
@@ -22,7 +22,7 @@ __all__ = [
     "Leadership",
     "Lease",
     "Lock",
-    "Membership",
+    "MemberLease",
     "OpenCell",
     "PartitionLease",
     "Partitions",

@@ -16,7 +16,7 @@ from . import group
 log = get_logger("holdfast.group")
 
 
-class MembershipBase(LeaseBase):
+class MemberLeaseBase(LeaseBase):
     """A membership in a group. It shows the lease of its latest claim, and is LOST until a new one is admitted."""
 
     __slots__ = ()
@@ -25,7 +25,7 @@ class MembershipBase(LeaseBase):
         self._claim_state = claim_state
 
 
-async def join(membership: MembershipBase) -> None:
+async def join(membership: MemberLeaseBase) -> None:
     """Join the group, and stay in it from now on.
 
     A program may answer the loss of a membership by joining again itself. So the new membership replaces one of this
@@ -43,7 +43,7 @@ async def join(membership: MembershipBase) -> None:
     rejoiner.follow(claim_state)
 
 
-async def leave(membership: MembershipBase) -> None:
+async def leave(membership: MemberLeaseBase) -> None:
     """Leave the group for good. Raises `LeaseLost` if the member is out of it at the moment."""
     if isinstance(rejoiner := membership._claim_state.observer, _Rejoiner):
         rejoiner.stop()
@@ -53,7 +53,7 @@ async def leave(membership: MembershipBase) -> None:
 class _Rejoiner(ClaimObserver):
     """Observes the claims of one membership, and makes a new one whenever the last is lost."""
 
-    def __init__(self, membership: MembershipBase) -> None:
+    def __init__(self, membership: MemberLeaseBase) -> None:
         self._membership = membership
         self._session = membership._session
         self._first = first = membership._claim_state

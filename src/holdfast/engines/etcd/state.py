@@ -69,7 +69,7 @@ class EtcdLease:
         self.end = sent + length_s  # the lease lasts at least until this time
         self.term = term  # This is the Raft term of the etcd leader that granted or last extended the lease.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
-        self.mutex = threading.Lock()  # decides between a claim's renewal and its expiry
+        self.mutex = threading.RLock()  # decides between a claim's renewal and its expiry; a signal handler may need it
         self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
 
     def is_fresh(self, ttl_s: float) -> bool:
@@ -94,10 +94,10 @@ class EtcdLease:
         next_end = min((claim.end for claim in claims if claim.end >= at), default=math.inf)
         self._check_at = max(at + self.length_s / 10, min(next_end, at + self.length_s))
         with self.mutex:
-            overdue = [claim for claim in claims if claim.end < at]
-            for claim in overdue:
-                claim.expired = True
-        return overdue
+            for claim in claims:
+                if claim.end < at:
+                    claim.expired = True
+        return [claim for claim in claims if claim.expired and claim.end < at]
 
 
 class OwnClaim:
