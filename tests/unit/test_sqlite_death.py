@@ -147,7 +147,8 @@ def test_a_waiter_notices_the_death_of_a_process_that_attached_the_lease(path: P
     crowd(engine, link, LOCK, 1)
     link.call(engine.enter(LOCK, Claim("mine", 1, 600.0, link.inbox), False), 30.0)
     with dying_client(engine) as other:
-        other.call(*engine.renew([(LOCK, Claim("c0", 1, 600.0, other.inbox))]), 30.0)
+        (renewal,) = engine.renew([(LOCK, Claim("c0", 1, 600.0, other.inbox))])
+        other.call(renewal, 30.0)
     assert heard.get(timeout=60) == Signal(ADMITTED, "mine")
     link.close()
 

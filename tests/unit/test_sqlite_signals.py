@@ -9,6 +9,7 @@ import shutil
 import socket
 import threading
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -93,7 +94,8 @@ def test_a_waiter_is_told_to_ask_again_by_a_change_and_not_by_its_own_renewal(tm
     for claim in (Claim("holder", 1, 3600.0), Claim("gives up", 1, 36000.0), waiter):
         link.call(engine.enter(semaphore, claim, False), 5.0)
     link.call(engine.leave(semaphore, "gives up", False), 5.0)
-    link.call(*engine.renew([(semaphore, waiter)]), 5.0)
+    (renewal,) = engine.renew([(semaphore, waiter)])
+    link.call(renewal, 5.0)
     assert heard == [Signal(CHECK, "waiter")]
     link.close()
 
@@ -118,7 +120,8 @@ def test_a_watcher_hears_of_a_group_in_a_new_file_as_well(engine: SqliteEngine) 
     watcher.watch(GROUP)
     shutil.rmtree(engine.path.parent)
     for link in (watcher, other):
-        link._process._database._check_at = 0.0  # not to wait for the next regular look
+        database: Any = link._process._database
+        database._check_at = 0.0  # not to wait for the next regular look
         link.call(engine.ping(), 5.0)
     other.call(engine.enter(GROUP, Claim("m", 0, 60.0, other.inbox), False), 5.0)
     assert heard.get(timeout=60) == Signal(CHANGED, GROUP.address)
