@@ -58,7 +58,8 @@ class LinkOperations:
         if self.is_closed:
             raise Misuse("this client is closed")
         client, until = self.client, self._clock() + timeout_s
-        reply: T = yield from request.body(client, until)
+        operation: Steps[T] = request.body(client, until)
+        reply = yield from operation
         # A client that never waited has no background loop. Each release empties at most one queue, and deletes one.
         if request.op == "leave" and client.news.deliver is None and client.next_cleanup_at() <= self._clock():
             with contextlib.suppress(HoldfastError):
