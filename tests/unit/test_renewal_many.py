@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import logging
+import re
 import sys
 from collections.abc import Callable, Iterator
 from types import FrameType
@@ -16,7 +17,7 @@ from scripted import START_S, Box, Runtime, reply_lost, unavailable
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks import lease
 from holdfast.core.locks.options import LockSpec
-from holdfast.core.renewal import queue, releases
+from holdfast.core.renewal import queue, releases, renewer, schedule
 from holdfast.core.renewal.log_lines import ClaimWarnings
 from holdfast.core.renewal.queue import AT_ONCE, UNANSWERED, RenewalQueue
 from holdfast.core.renewal.schedule import RenewalSchedule
@@ -179,6 +180,20 @@ def test_leases_that_end_by_themselves_take_no_time_from_the_renewals_of_others(
     assert kept.deadline > START_S + 7
 
 
+def test_renewals_do_not_wait_for_the_end_of_a_round_whose_pauses_are_long(
+    runtime: Runtime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schedule, "AT_ONCE", 10)
+    monkeypatch.setattr(renewer, "AT_ONCE", 10)
+    claim_states = take(runtime, *numbered(100))
+    runtime.pass_time(5.0)
+    sleep = runtime.sleep
+    monkeypatch.setattr(runtime, "sleep", lambda delay_s: sleep(0.1))
+    drive(runtime.session.renewer._round())
+    assert runtime.calls[0].at == START_S + 5.0
+    assert all(claim_state.deadline > START_S + 19 for claim_state in claim_states)
+
+
 def test_an_answer_counts_though_the_others_of_its_call_were_lost(runtime: Runtime) -> None:
     runtime.engine.__class__ = Small
     claim_states = take(runtime, *numbered(4))
@@ -262,7 +277,7 @@ def test_a_bad_round_is_one_line_in_the_log(runtime: Runtime, caplog: pytest.Log
     drive(runtime.session.renewer._round())
     assert {claim_state.ended for claim_state in claim_states} == {"lost"}
     (lost,) = [record.getMessage() for record in caplog.records]
-    assert lost.startswith("lost lock:0 (token 1000000000), lock:1 (token ")
+    assert re.match(r"lost lock:\d+ \(token \d+\), lock:\d+ \(token ", lost)
     assert lost.endswith(" and 1,197 others: no renewal succeeded in time")
 
 

@@ -87,14 +87,9 @@ class Renewer(ClaimRegistry):
             self.check_all()
         await self._update_schedule()
         now = self.runtime.now()
-        while taken := self._schedule.take(now):
-            # Mark the leases for rescheduling first, so that none drops out of the schedule if handling
-            # one of them raises an error.
-            self._changed.update(dict.fromkeys(taken))
-            for claim_state in taken:
-                self._handle_due(claim_state, now)
-            if len(taken) >= AT_ONCE:
-                await self.runtime.sleep(0.0)
+        while taken := self._take_due(now):
+            if taken >= AT_ONCE:
+                await self._pause()
         await self._update_schedule()
         if not self.closing:
             await self._send_renewals()
@@ -128,6 +123,24 @@ class Renewer(ClaimRegistry):
                 continue
             self.reschedule(claim_state)
 
+    def _take_due(self, now: float) -> int:
+        """Handle some of the claims that are due, and return how many."""
+        taken = self._schedule.take(now)
+        # Mark them for rescheduling first, so that none drops out of the schedule if handling one raises an error.
+        self._changed.update(dict.fromkeys(taken))
+        for claim_state in taken:
+            self._handle_due(claim_state, now)
+        return len(taken)
+
+    async def _pause(self) -> None:
+        """Send the renewals that are ready, and let other tasks run.
+
+        Beside a crowd every pause is long, and a round over thousands of claims has dozens of them.
+        """
+        if not self.closing:
+            await self._send_renewals()
+        await self.runtime.sleep(0.0)
+
     async def _update_schedule(self) -> None:
         if len(self._schedule) > 4 * (len(self.claim_states) + len(self.unreleased)) + 1000:
             # Most entries of the schedule are outdated, so begin a new one.
@@ -135,17 +148,21 @@ class Renewer(ClaimRegistry):
             for claim_state in [*self.claim_states.values(), *self.unreleased.values()]:
                 claim_state.scheduled_at = NEVER_S
                 self._changed[claim_state] = None
+        takes = True  # only in the first pass, or a busy client's round might never end
         while self._changed:
             changed = list(self._changed)
             for start in range(0, len(changed), AT_ONCE):
                 if start:
-                    await self.runtime.sleep(0.0)
+                    if takes:
+                        self._take_due(self.runtime.now())
+                    await self._pause()
                 batch = changed[start : start + AT_ONCE]
                 for claim_state in batch:
                     # `_changed` holds the leases that need rescheduling. Remove each lease before rescheduling it, not
                     # after. Another thread may add it again meanwhile, and that must not be lost.
                     self._changed.pop(claim_state, None)
                 self._schedule.add(claim_state for claim_state in batch if self._has(claim_state))
+            takes = False
 
     def _has(self, claim_state: ClaimState) -> bool:
         id = claim_state.claim.id
