@@ -11,7 +11,7 @@ from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, Turnstile
 
 from .clocks import EPOCH_S, Clock
-from .network import Route
+from .network import SLOW, Route
 from .plan import Plan
 from .scheduler import Scheduler
 
@@ -51,7 +51,8 @@ class Environment:
             for at, rate in enumerate(plan.rates)
         ]
         self.host_clocks, self.server_clocks = clocks[: plan.hosts], clocks[plan.hosts :]
-        route = partial(Route, self.scheduler, self.random, plan.base_s, one_connection, self.disturb)
+        slowest = NEVER_S if plan.has_slow_messages else SLOW
+        route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, self.disturb)
         self.request_routes = [[route() for _ in range(plan.nodes)] for _ in range(plan.hosts + 1)]
         self.reply_routes = [[route() for _ in range(plan.nodes)] for _ in range(plan.hosts + 1)]
         self._finished: set[int] = set()

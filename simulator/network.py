@@ -28,13 +28,14 @@ class Route:
     other.
     """
 
-    __slots__ = ("_last", "_on_slow", "_random", "_scheduler", "base_s", "doubling", "held", "loss")
+    __slots__ = ("_last", "_on_slow", "_random", "_scheduler", "base_s", "doubling", "held", "loss", "slowest")
 
     def __init__(
         self,
         scheduler: Scheduler,
         random: Random,
         base_s: float,
+        slowest: float,
         one_connection: bool,
         on_slow: Callable[[float], None],
     ) -> None:
@@ -44,6 +45,7 @@ class Route:
         self._scheduler = scheduler
         self._random = random.random
         self.base_s = base_s
+        self.slowest = slowest  # the longest delay, as a multiple of `base_s`
         self.loss = 0.0  # the share of messages that are lost
         self.doubling = 0.0  # the share of messages that arrive twice, the second time late
         self.held: list[tuple[Process, Act, Any]] | None = None  # the messages that wait while the route is cut
@@ -65,7 +67,7 @@ class Route:
 
     def delay_s(self) -> float:
         """Return a random delay for a message, in seconds."""
-        delay_s: float = min(LONGEST_S, self.base_s * (1.0 - self._random()) ** -TAIL)
+        delay_s: float = min(LONGEST_S, self.base_s * min(self.slowest, (1.0 - self._random()) ** -TAIL))
         if delay_s > SLOW * self.base_s:
             self._on_slow(self._scheduler.now + delay_s)
         return delay_s

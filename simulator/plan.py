@@ -68,6 +68,8 @@ class Plan:
     """The time before which no host begins the second half of its rounds. It is 0, or hours."""
     patience_s: float
     base_s: float
+    has_slow_messages: bool
+    """Whether a few messages take very long. Each is a disturbance, so without them agreement is checked longer."""
     nodes: int
     keys: int
     """The number of different locks in the run. A client picks one at random each time it needs a lock."""
@@ -178,6 +180,7 @@ def make(protocol: str, seed: int, ranges: Ranges) -> Plan:
     return Plan(
         protocol, seed, hosts, rounds, ttl_s, least_ttl_s, work_s, think_s, idle_until,
         patience_s=random.choice((2.0, 5.0)) if ttl_s < 5 else 5.0, base_s=base_s, nodes=servers,
+        has_slow_messages=Random(f"{protocol}:{seed}:slow").random() < 0.5,
         keys=random.choice(KEY_COUNTS), tasks=random.choice(ranges.tasks), tame=tame, rates=rates,
         faults=tuple(sorted(faults)), constants=draw(Random(f"{protocol}:{seed}:constants"), ranges.constants),
     )  # fmt: skip

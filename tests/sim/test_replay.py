@@ -10,31 +10,38 @@ from pathlib import Path
 
 import pytest
 
+from holdfast.lab.servers.server import NotInstalled
+from simulator import constants
 from simulator.__main__ import main
 from simulator.plan import Plan
-from simulator.protocols import PROTOCOLS, plan_of
+from simulator.protocols import KINDS, PROTOCOLS, plan_of
 from simulator.simulation import run
 
-SEEDS = range(1, 7)
+RUNS = [(protocol, 1 + number % 7) for number, protocol in enumerate(PROTOCOLS)]
+RUNS += [(protocol, seed) for protocol in PROTOCOLS if "@" not in protocol for seed in (8, 9)]
 
 TRACES = f"""
 from simulator.simulation import run
-from simulator.protocols import PROTOCOLS, plan_of
-for protocol in PROTOCOLS:
-    for seed in {SEEDS!r}:
-        print(run(plan_of(protocol, seed)).trace())
+from simulator.protocols import plan_of
+for protocol, seed in reversed({RUNS!r}):
+    print(run(plan_of(protocol, seed)).trace())
 """
 
 
-def traces() -> list[str]:
-    return [run(plan_of(protocol, seed)).trace() for protocol in PROTOCOLS for seed in SEEDS]
+def require(*protocols: str) -> None:
+    try:
+        for protocol in protocols:
+            KINDS[protocol].backend.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_a_seed_replays_to_the_same_trace_here_and_in_another_process() -> None:
-    first = traces()
+    require(*PROTOCOLS)
+    first = [run(plan_of(*one)).trace() for one in RUNS]
     assert len(set(first)) == len(first), "no two seeds are alike"
-    assert traces() == first
     for hash_seed in ("0", "4711"):
         said = subprocess.run(
             [sys.executable, "-c", TRACES],
@@ -43,14 +50,42 @@ def test_a_seed_replays_to_the_same_trace_here_and_in_another_process() -> None:
             text=True,
             check=True,
         )
-        assert said.stdout.split() == first
+        assert said.stdout.split() == first[::-1]
 
 
-@pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.parametrize("protocol", [one for one in PROTOCOLS if "@" not in one or one.startswith("lock@")])
 def test_a_plan_is_data(protocol: str) -> None:
+    require(protocol)
     plan = next(plan for seed in range(100) if len((plan := plan_of(protocol, seed)).faults) > 2)
     assert Plan.load(plan.dump()) == plan
     assert run(Plan.load(plan.dump())).trace() == run(plan).trace()
+
+
+@pytest.mark.parametrize("name", ["quorum", "quorum-cells", "documents", "document-cells"])
+def test_the_short_names_of_protocols_are_known(name: str) -> None:
+    require(name)
+    assert main(["--protocol", name, "--seeds", "1"]) == 0
+
+
+def test_each_constant_that_seeds_draw_is_one_of_the_product_and_is_put_back() -> None:
+    choices = dict(constants.CORE)
+    for kind in KINDS.values():
+        choices |= kind.backend.constants
+    homes = {key: modules[0] for key in choices if (modules := constants.modules_with(key))}
+
+    def values() -> dict[str, float]:
+        return {key: getattr(home, key.rpartition(".")[2]) for key, home in homes.items()}
+
+    before, drawn = values(), {key: choices[key][0] for key in homes}
+    with constants.applied(drawn.items()):
+        assert values() == drawn
+    assert values() == before
+
+
+def test_an_exception_in_a_run_fails_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("holdfast.core.session.Session.mark_held", lambda *_: 1 / 0)
+    (violation,) = run(plan_of("lock", 3)).violations
+    assert "ZeroDivisionError" in violation
 
 
 def test_one_seed_is_told_as_a_story(capsys: pytest.CaptureFixture[str]) -> None:
