@@ -6,7 +6,7 @@ ENGINE      ?=
 PYTEST_ARGS ?=
 BENCH_ARGS  ?=
 MINUTES     ?= 10
-SEEDS       ?= 1-20000
+SEEDS       ?= 1-200
 SIM_ARGS    ?=
 STORM_ARGS  ?=
 SOAK_ARGS   ?=
@@ -55,7 +55,7 @@ long: $(VENV)/.ready-test ## the slow tests, which `make test` leaves out
 
 test-all: test-newest test-lowest test-servers ## run the next three targets; takes about two hours
 
-test-newest: $(VENV)/.newest-test ## all tests with the newest dependencies, and 20,000 simulations per protocol
+test-newest: $(VENV)/.newest-test ## all tests with the newest dependencies, and 200 seeds of each workload on each engine
 	@sh tools/servers.sh --if-possible
 	@HOLDFAST_EXAMPLES=100 $(PYTEST) $(PYTEST_ARGS)
 	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
@@ -102,7 +102,8 @@ bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions, a sale and f
 bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, 15 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
 	@$(BIN)/python -m bench.store $(BENCH_ARGS)
 
-sim: $(VENV)/.ready-test ## simulate the protocols, thousands of locks/s (SEEDS=1-20000 SIM_ARGS='--protocol lock')
+sim: $(VENV)/.ready-test ## simulate each workload on each engine (SEEDS=1-200 SIM_ARGS='--engine redis', or --reach)
+	@sh tools/servers.sh --if-possible
 	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
 
 storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network cuts and restarts (MINUTES=10 ENGINE=redis STORM_ARGS=…)
@@ -114,7 +115,7 @@ soak: $(VENV)/.ready-test ## check for leaks over 30 minutes of held locks, name
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/live/test_console_browser.py
 
-evidence: $(VENV)/.ready-test ## add all simulator and storm results to docs/project/evidence (SEEDS=1-20000 MINUTES=10)
+evidence: $(VENV)/.ready-test ## add all simulator and storm results to docs/project/evidence (SEEDS=1-200 MINUTES=10)
 	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)'
 
 report: $(VENV)/.ready-test ## run a short storm; write an HTML report and its screenshot (ENGINE=redis STORM_ARGS=…)

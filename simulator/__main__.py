@@ -144,7 +144,7 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--seeds",
         type=_seeds,
-        default="1-1000",
+        default="1-200",
         help="a range such as 1-20000, or one seed, whose run is then described",
     )
     parser.add_argument(

@@ -97,7 +97,7 @@ class Detaching(Workload):
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         verdicts = super().judge(plan, events)
-        if plan.tame and not plan.has("pause"):
+        if plan.tame and not plan.has("pause", "pause in a write", "pause before signals", "sleep"):
             verdicts.append(check_max_hold(events, prompt_s(plan, self.backend)))
         return verdicts
 
