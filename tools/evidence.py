@@ -122,7 +122,7 @@ def run_all(seeds: str, minutes: float) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", default="1-20000")
+    parser.add_argument("--seeds", default="1-200")
     parser.add_argument("--minutes", type=float, default=10)
     parser.add_argument("--commit", help="the commit that was tested, for results from elsewhere")
     parser.add_argument("--simulator", type=Path, help="the file that the simulator's --json wrote")

@@ -225,7 +225,6 @@ class CacheNodes(StoreNodes):
     Compared with `StoreNodes`, the fault that makes a node refuse writes is injected much more often.
     """
 
-    name = "store-cache"
     quorums = (2, 1, 1)
     faults = (*StoreNodes.faults, *("refuse",) * 12)
 
@@ -236,7 +235,6 @@ class ListedNodes(StoreNodes):
     There is no setup step: clients initialise the store themselves when they find the servers unused.
     """
 
-    name = "store-list"
     faults = ("halt", "bounce", "wipe", "part", "slow", "refuse", *("amnesia",) * 6)
 
     def _founded(self, random: Random) -> StoreMap:

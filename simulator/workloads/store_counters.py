@@ -29,7 +29,6 @@ only while its nodes answer.
 class ReliableNodes(CacheNodes):
     """The simulated nodes of a cache, which have no faults."""
 
-    name = "store-counter"
     faults = ()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import selectors
 import threading
@@ -30,7 +31,7 @@ from holdfast.engines.sqlite import links as sqlite_links
 from holdfast.engines.sqlite.process import in_transaction
 from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually
-from holdfast.model import Claim, Turnstile
+from holdfast.model import NEVER_S, Claim, Turnstile
 from holdfast.runtimes import trio_tasks
 from holdfast.runtimes.asyncio_tasks import AsyncioRuntime
 from holdfast.runtimes.threads import ThreadMailbox
@@ -188,6 +189,30 @@ def test_a_crowd_waits_past_its_patience_while_the_engine_answers() -> None:
         assert asyncio.get_running_loop().time() > PATIENCE_S
         assert [lease.token for lease in leases] == sorted(lease.token for lease in leases)
         assert leases[-1].remaining_s > 593, "its TTL does not count the wait for a turn"
+
+    run(scenario)
+
+
+def test_a_caller_behind_a_crowd_waits_little_longer_than_its_timeout() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        crowd = asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(CROWD)))
+        await asyncio.sleep(0.01)
+        with contextlib.suppress(Unavailable):
+            await client.lock("last").acquire(timeout_s=0.5)
+        assert asyncio.get_running_loop().time() < 0.5 + pacer.TURN_S + 1.0 < CROWD * COST_S
+        await crowd
+
+    run(scenario)
+
+
+def test_requests_that_hang_on_one_node_keep_no_turn_from_those_to_the_others() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        turns = client.session.renewer.enters
+        for number in range(10 * pacer.AT_ONCE):
+            assert await turns.take(number, NEVER_S)
+            if number % 3:
+                turns.give_back(number, answered=True)
+        assert asyncio.get_running_loop().time() < 0.1
 
     run(scenario)
 

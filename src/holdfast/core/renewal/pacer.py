@@ -6,6 +6,7 @@ loop, on a shared connection, and in the engine, where they also delay the renew
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -21,15 +22,17 @@ AT_ONCE = 64
 """The most requests of waiters that have a turn at the same time."""
 
 TURN_S = 1.0
-"""A turn lapses when a request is answered that began this many seconds after it.
+"""A turn lapses when a request is answered that began this many seconds after it, or `AT_ONCE` turns.
 
 So requests that hang on one node do not hold up those to the others, while an engine that is only slow gets no more.
 If no turn has begun for this long, one more is given out, to tell the two cases apart.
 """
 
+_NO_TURN = -NEVER_S, -1
+
 
 @dataclass(eq=False, slots=True)
-class _Ticket:
+class _Waiting:
     key: object
     mailbox: Mailbox
     is_void: bool = False
@@ -38,8 +41,8 @@ class _Ticket:
 class Pacer:
     """Gives turns to ``at_once`` requests at a time, in the order of their arrival.
 
-    A caller waits for its turn for as long as the engine answers the others, even past its own timeout: its request
-    would have waited behind theirs anyway.
+    A caller waits for its turn for as long as the engine answers the others, but at most `TURN_S` past its own
+    timeout.
     """
 
     # Threads share this object without a mutex, which a signal handler could not take. A race can give out a turn too
@@ -49,8 +52,10 @@ class Pacer:
         self._at_once = at_once or AT_ONCE
         self._runtime = runtime
         self._patience_s = patience_s
-        self._turns: dict[object, float] = {}  # when each turn began
-        self._waiting: deque[_Ticket] = deque()
+        self._turns: dict[object, tuple[float, int]] = {}  # when each turn began, and its number
+        self._numbers = itertools.count()
+        self._answered_number = -1  # the highest number of a turn that was answered
+        self._waiting: deque[_Waiting] = deque()
         self._answered_at = -NEVER_S
         self._answered_began = -NEVER_S  # when the latest turn began that was answered
         self._is_held_back = False
@@ -60,21 +65,21 @@ class Pacer:
         """Take a turn under ``key`` if one is free and nobody waits."""
         if self._waiting or self._is_held_back or len(self._turns) >= self._at_once:
             return False
-        self._turns[key] = self._runtime.now()
+        self._turns[key] = self._runtime.now(), next(self._numbers)
         return True
 
     async def take(self, key: object, give_up_at: float) -> bool:
         """Wait for a turn under ``key``.
 
-        Return False without one if the pacer is closed, or if no request is answered any more and the client's patience
-        or the time until ``give_up_at`` has run out.
+        Return False without one if the pacer is closed, if ``give_up_at`` has passed, or if no request has been
+        answered for as long as the client's patience lasts.
         """
         runtime = self._runtime
         arrived = runtime.now()
-        ticket = _Ticket(key, runtime.mailbox())
+        waiting = _Waiting(key, runtime.mailbox())
         has_turn = False
         try:
-            self._waiting.append(ticket)
+            self._waiting.append(waiting)
             while not self._is_closed:
                 now = runtime.now()
                 self._serve()
@@ -83,22 +88,24 @@ class Pacer:
                     break
                 silent_since = max(arrived, self._answered_at)
                 limit = give_up_at if self._is_held_back else max(give_up_at, silent_since + TURN_S)
-                limit = min(limit, silent_since + self._patience_s)
+                limit = min(limit, silent_since + self._patience_s, max(give_up_at, arrived) + TURN_S)
                 if now >= limit:
                     break
                 # The pauses double, so that thousands of callers do not keep the event loop busy with their timers.
-                if await runtime.wait_signal(ticket.mailbox, min(limit, now + max(TURN_S, now - arrived))):
+                if await runtime.wait_signal(waiting.mailbox, min(limit, now + max(TURN_S, now - arrived))):
                     has_turn = not self._is_closed
                     break
         finally:
             if not has_turn:
-                ticket.is_void = True
+                waiting.is_void = True
                 self.give_back(key, answered=False)
         return has_turn
 
     def give_back(self, key: object, answered: bool) -> None:
         """End the turn under ``key``, if there is one. ``answered`` says whether the engine answered the request."""
-        began = self._turns.pop(key, -NEVER_S)
+        began, number = self._turns.pop(key, _NO_TURN)
+        if answered and number > self._answered_number:
+            self._answered_number = number
         if self._waiting:
             if answered:
                 self._answered_at = self._runtime.now()
@@ -125,26 +132,26 @@ class Pacer:
     def close(self) -> None:
         """End all waits for a turn."""
         self._is_closed = True
-        for ticket in list(self._waiting):
-            ticket.mailbox.post(Signal(model.NUDGE))
+        for waiting in list(self._waiting):
+            waiting.mailbox.post(Signal(model.NUDGE))
 
     def _has_room(self) -> bool:
         if len(self._turns) < self._at_once:
             return True
         turns = self._turns.copy()
-        for key, began in turns.items():
-            if self._answered_began < began + TURN_S:
+        for key, (began, number) in turns.items():
+            if self._answered_began < began + TURN_S and self._answered_number < number + AT_ONCE:
                 break
             self._turns.pop(key, None)
-        last_began = next(reversed(turns.values()), -NEVER_S)
+        last_began, _ = next(reversed(turns.values()), _NO_TURN)
         return len(self._turns) < self._at_once or self._runtime.now() >= last_began + TURN_S
 
     def _serve(self) -> None:
         while self._waiting and not self._is_held_back and self._has_room():
             try:
-                ticket = self._waiting.popleft()
+                waiting = self._waiting.popleft()
             except IndexError:  # another thread has served the last one
                 return
-            if not ticket.is_void:
-                self._turns[ticket.key] = self._runtime.now()
-                ticket.mailbox.post(Signal(model.NUDGE))
+            if not waiting.is_void:
+                self._turns[waiting.key] = self._runtime.now(), next(self._numbers)
+                waiting.mailbox.post(Signal(model.NUDGE))
