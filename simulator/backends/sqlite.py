@@ -22,6 +22,7 @@ from functools import partial
 from random import Random
 from typing import Any, ClassVar
 
+from holdfast.core.renewal import renewer
 from holdfast.engines.sqlite import cells
 from holdfast.engines.sqlite.compaction import shrink
 from holdfast.engines.sqlite.engine import CAPABILITIES, SqliteEngine
@@ -79,6 +80,8 @@ class Sqlite(Backend):
         self._checks = EndedClaims(machine, environment.plan)
         self._parked: list[Callable[[], None]] = []
         self._last_tokens = [0]
+        # After its socket has overflowed, a client checks all its claims, but only so often.
+        self.notice_s = environment.plan.tasks // renewer.CHECKED_CLAIMS * renewer.CHECK_PAUSE_S  # type: ignore[misc]
         if environment.plan.has("power cut"):
             machine.after_commit.append(self._note_last_token)
 

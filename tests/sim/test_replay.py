@@ -13,9 +13,9 @@ import pytest
 from holdfast.lab.servers.server import NotInstalled
 from simulator import constants
 from simulator.__main__ import main
-from simulator.plan import Plan
+from simulator.plan import Fault, Plan
 from simulator.protocols import KINDS, PROTOCOLS, plan_of
-from simulator.simulation import run
+from simulator.simulation import Outcome, run
 
 RUNS = [(protocol, 1 + number % 7) for number, protocol in enumerate(PROTOCOLS)]
 RUNS += [(protocol, seed) for protocol in PROTOCOLS if "@" not in protocol for seed in (8, 9)]
@@ -124,12 +124,14 @@ def test_results_that_cannot_be_kept_are_told_before_the_run(
     assert "No such file" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("protocol", "seed"), [("election", 109856), ("election", 118388), ("sticky", 113337)])
-def test_a_host_whose_clock_was_slow_gets_on_once_that_is_healed(protocol: str, seed: int) -> None:
-    """Its waits had gone on as if the clock were slow still, or it was: it was judged in the middle of one."""
-    outcome = run(plan_of(protocol, seed))
-    assert any(event["what"] == "fault" and event["kind"] == "drift" for event in outcome.events)
-    assert outcome.violations == []
+@pytest.mark.parametrize("protocol", ["election", "sticky"])
+def test_a_host_whose_clock_was_slow_gets_on_once_that_is_healed(protocol: str) -> None:
+    for seed in range(1, 7):
+        plan = plan_of(protocol, seed)
+        slow = tuple(Fault(0.0, "drift", host, 2.5 * plan.ttl_s, 0.1) for host in range(plan.hosts))
+        outcome = run(plan.but(tame=False, faults=slow))
+        assert outcome.faults == plan.hosts
+        assert outcome.violations == []
 
 
 def test_a_claim_to_a_partition_that_is_lost_while_nobody_answers_is_followed_by_another() -> None:
@@ -138,12 +140,12 @@ def test_a_claim_to_a_partition_that_is_lost_while_nobody_answers_is_followed_by
 
 
 def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> None:
-    """With nothing broken: a renewal took longer than it is waited for, as one in some thousands does."""
-    outcome = run(plan_of("election", 5112))
-    owns = {event["id"]: event for event in outcome.events if event["what"] == "own"}
-    assert any(
-        event["why"] == "told" and owns[event["id"]]["ends_when_unsure"]
-        for event in outcome.events
-        if event["what"] == "lost"
-    )
-    assert outcome.violations == []
+    """With nothing broken: a renewal takes longer than it is waited for."""
+
+    def is_told(outcome: Outcome) -> bool:
+        stops = {event["id"] for event in outcome.events if event.get("ends_when_unsure")}
+        return any(event.get("why") == "told" and event["id"] in stops for event in outcome.events)
+
+    plans = (plan_of("election", seed) for seed in range(1, 1000))
+    slow = (one.but(tame=True, faults=(), has_slow_messages=True, base_s=one.least_ttl_s / 10) for one in plans)
+    assert next(filter(is_told, map(run, slow))).violations == []

@@ -106,7 +106,48 @@ def test_a_signal_for_a_place_that_ended_before_the_return_admits_nobody(runtime
         drive(lease.acquire(runtime.session, lease.new_claim_state(runtime.session, LockSpec(LOCK)), Paused(), 25.0))
 
 
+def test_a_slow_strategy_returns_no_lease_that_is_about_to_end(runtime: Runtime) -> None:
+    class Slow:
+        async def take(self, session: Any, claim_state: ClaimState, deadline: float) -> None:
+            await QUEUE.take(session, claim_state, deadline)
+            runtime.pass_time(14.0)
+
+    claim_state = lease.new_claim_state(runtime.session, LockSpec(LOCK))
+    handle = Lease(runtime.session, claim_state)
+    drive(lease.acquire(runtime.session, claim_state, Slow(), None))
+    assert handle.remaining_s > 14.0
+
+
+def test_a_renewal_that_fails_after_a_later_one_has_succeeded_leaves_the_lease_sure(runtime: Runtime) -> None:
+    claim_state, handle = held(runtime)
+
+    def overtaken(do: Any) -> Any:
+        runtime.pass_time(1.0)
+        drive(runtime.session.renew_one(claim_state))
+        return request_lost(do)
+
+    runtime.answers["renew"] = [overtaken]
+    runtime.pass_time(5.1)
+    drive(runtime.session.renewer._round())
+    assert (runtime.ops().count("renew"), handle.state) == (2, "HELD")
+
+
 # -- leases that travel
+
+
+def test_a_detach_waits_for_a_renewal_under_way_which_would_tie_the_claim_to_its_client_again(runtime: Runtime) -> None:
+    claim_state, handle = held(runtime)
+    (late,) = runtime.engine.renew([(LOCK, claim_state.claim)])
+
+    def arrives() -> None:
+        runtime.ask(late)
+        claim_state.renewing = False
+
+    claim_state.renewing = True
+    runtime.at(0.1, arrives)
+    handle.detach()
+    runtime.pass_time(1.0)
+    assert runtime.engine.queues[LOCK.address].claims[claim_state.claim.id].claim.inbox == ""
 
 
 def test_an_attach_that_failed_can_be_repeated_at_once() -> None:

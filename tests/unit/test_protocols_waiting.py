@@ -225,6 +225,7 @@ def test_a_claim_that_goes_between_its_signal_and_its_holders_waking_enters_agai
 
     def evicted() -> None:
         goes(runtime)()
+        runtime.ask(runtime.engine.leave(LOCK, claim_state.claim.id, True))
         runtime.session.renewer.lose(claim_state, "evicted")
 
     runtime.at(1.0, evicted)

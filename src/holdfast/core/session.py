@@ -263,8 +263,9 @@ class Session(EngineClient):
             claim_state.report("waiting")
 
     def stands(self, claim_state: ClaimState) -> bool:
-        """Return whether a claim is still being renewed, and has not expired."""
-        return claim_state.claim.id in self.claim_states and self.runtime.now() < claim_state.deadline
+        """Return whether a claim is still being renewed, and has at least a third of its TTL left."""
+        claim = claim_state.claim
+        return claim.id in self.claim_states and claim_state.deadline - self.runtime.now() >= claim.ttl_s / 3
 
     def mark_held(self, claim_state: ClaimState, hold_until: float = NEVER_S) -> None:
         """Record that this client now holds the lock that it requested with ``claim_state``.

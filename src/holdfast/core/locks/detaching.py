@@ -19,6 +19,8 @@ from ..session import CLEANUP_S, Session, lost_message
 
 PREFIX = "hf1."
 
+RENEWAL_POLL_S = 0.005
+
 TICKET_TTLS = 2
 """A ticket lasts this many TTLs of its lease, so that it is still there when a lease without renewals has expired."""
 
@@ -54,6 +56,8 @@ async def let_go(session: Session, claim_state: ClaimState) -> None:
     inbox = claim_state.claim.inbox
     claim_state.claim = claim_state.claim._replace(inbox="")
     try:
+        while claim_state.renewing:  # that renewal names the inbox, and would tie the claim to this client again
+            await session.runtime.sleep(RENEWAL_POLL_S)
         status = await session.renew_one(claim_state)
     except BaseException:
         # The lease stays ours. Its next renewal tells the engine the inbox again.

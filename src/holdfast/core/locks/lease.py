@@ -35,7 +35,9 @@ async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy,
     try:
         await strategy.take(session, claim_state, give_up_at)
         while not session.stands(claim_state):
-            # The claim was admitted, but it ended before this task or thread got to run again.
+            # The claim was admitted, but has ended since or soon will: the caller was paused, or its strategy was slow.
+            if (await session.renew_one(claim_state, give_up_at)).state is State.ADMITTED:
+                break
             if session.runtime.now() >= give_up_at:
                 raise timeout_of(claim_state)
             await strategy.take(session, claim_state, give_up_at)

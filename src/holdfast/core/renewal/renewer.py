@@ -16,7 +16,7 @@ from ...contract import Engine
 from ...messages import get_logger
 from ...model import NEVER_S, Signal, State
 from ...runtime import Runtime
-from ..claim_state import REFUTED, ClaimState
+from ..claim_state import REFUTED, ClaimState, trusted_s
 from .due import DueRenewals
 from .helper import RenewalHelper
 from .log_lines import some_of
@@ -279,6 +279,8 @@ class Renewer(ClaimRegistry):
                 # This renewal got no reply, so mark its outcome as unknown: it may still reach the server, even after
                 # the lock has been released.
                 claim_state.unknown = True
+                if sent + trusted_s(claim.ttl_s) < claim_state.deadline < NEVER_S:
+                    continue  # a later renewal has succeeded meanwhile
                 claim_state.due = again_at
                 claim_state.check_at = NEVER_S
                 self.mark_unsure(claim_state, error)
