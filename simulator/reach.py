@@ -59,10 +59,14 @@ def meters() -> list[Meter]:
 @contextlib.contextmanager
 def measuring(marks: Marks) -> Generator[None]:
     """Add to ``marks`` what this process and its servers execute in the block."""
+
+    def stop(meter: Meter) -> None:
+        marks.update((meter.name, mark) for mark in meter.stop())
+
     with contextlib.ExitStack() as stack:
         for meter in meters():
             meter.start()
-            stack.callback(lambda meter=meter: marks.update((meter.name, mark) for mark in meter.stop()))
+            stack.callback(stop, meter)
         yield
 
 

@@ -54,8 +54,8 @@ class PythonMeter:
 
     def files(self, marks: set[Hashable]) -> Iterator[FileReach]:
         ran: dict[str, list[int]] = {}
-        for path, line in cast(set[tuple[str, int]], marks):
-            ran.setdefault(path, []).append(line)
+        for file, line in cast(set[tuple[str, int]], marks):
+            ran.setdefault(file, []).append(line)
         self._coverage.get_data().add_lines(ran)
         for part, path in _sources():
             _, statements, _, missing, _ = self._coverage.analysis2(str(path))

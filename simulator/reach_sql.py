@@ -74,7 +74,8 @@ def _with_notices(script: bytes) -> bytes:
             # PERFORM would change FOUND.
             notice = "SELECT sim.ran('%s:%d'); " if language == "sql" else "RAISE NOTICE 'ran %s:%d'; "
             marked = marked[:at] + notice % (path.name, at) + marked[at:]
-        script = script.replace(*(one.replace("@schema@", '"holdfast"').encode() for one in (text, marked)))
+        plain, probed = (one.replace("@schema@", '"holdfast"').encode() for one in (text, marked))
+        script = script.replace(plain, probed)
     return script
 
 

@@ -61,4 +61,5 @@ class BlockCanceller:
 
 def armed_in(task: Task) -> list[BlockCanceller]:
     """Return the cancellers that may still cancel a task."""
-    return task.local_values.setdefault(BlockCanceller, [])
+    armed: list[BlockCanceller] = task.local_values.setdefault(BlockCanceller, [])
+    return armed

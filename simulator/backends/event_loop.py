@@ -89,7 +89,7 @@ class EventLoop:
 
     def _close_tasks(self) -> None:
         for task in self._tasks:
-            task.get_coro().close()  # type: ignore[union-attr]
+            task.get_coro().close()
 
     # -- what asyncio and the links call
 

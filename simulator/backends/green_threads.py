@@ -10,7 +10,7 @@ import math
 import queue
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
@@ -46,7 +46,7 @@ class Threads:
                 result = thread.throw(interrupt)
             else:
                 result = thread.switch()
-        return result
+        return cast(T, result)
 
     def start(self, function: Callable[[], object]) -> Task:
         """Run a function in a new thread."""
@@ -80,7 +80,7 @@ class Threads:
                 self.clock.at(until, self.process, wake)
             self._blocked[wake] = ready
             try:
-                getcurrent().parent.switch()  # type: ignore[union-attr]
+                getcurrent().parent.switch()
             finally:
                 self._blocked.pop(wake, None)
         return True

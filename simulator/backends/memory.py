@@ -68,7 +68,8 @@ class Memory(SingleServer):
             yield QueueChange(queue, queue.turnstile, QueueTime(now, now, 0.0)).look()
 
     def cell(self, name: str) -> bytes | None:
-        return self._engine.read(name, ()).body().value
+        value: bytes | None = self._engine.read(name, ()).body().value
+        return value
 
 
 class MemoryLink(Wire):

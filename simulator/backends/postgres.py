@@ -159,7 +159,8 @@ class Postgres(SingleServer):
     # -- copies of the turnstiles
 
     def _dump(self) -> bytes:
-        return self.real.command(b"SELECT sim.dump()").get_value(0, 0)
+        dump: bytes = self.real.command(b"SELECT sim.dump()").get_value(0, 0)
+        return dump
 
     def _restore(self, dump: bytes) -> None:
         self.real.command(b"SELECT sim.restore($1)", dump)

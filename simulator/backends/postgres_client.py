@@ -6,7 +6,7 @@ import itertools
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import psycopg
 from psycopg import pq
@@ -264,7 +264,7 @@ class SimulatedSystem(System):
         result, error = done.get()
         if error is not None:
             raise error
-        return result
+        return cast(T, result)
 
     def thread_local(self) -> Any:
         return green_threads.Local(self.threads)

@@ -174,7 +174,8 @@ def script() -> bytes:
 
 def message_of(result: Any) -> bytes:
     """Return the text of an error or a notice."""
-    return result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY)
+    text: bytes = result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY)
+    return text
 
 
 def _tables(script: bytes) -> list[bytes]:

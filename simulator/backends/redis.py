@@ -110,7 +110,7 @@ def _ask(database: Database, request: Request[T]) -> T:
             return request.parse(reply)
 
 
-class RedisLink(AsyncRedisCalls):
+class RedisLink(AsyncRedisCalls["_Connection"]):
     """The link for asyncio, with a simulated connection. The subscription to signals is the wire's."""
 
     def __init__(self, server: Redis, engine: RedisEngine, wire: Wire, clock: Clock) -> None:
@@ -139,6 +139,8 @@ class _Connection:
 
     async def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
         try:
-            return await self._wire.send("a command", partial(self._server.execute_commands, payload, count), timeout_s)
+            do = partial(self._server.execute_commands, payload, count)
+            replies: list[Any] = await self._wire.send("a command", do, timeout_s)
         except (OutcomeUnknown, Unavailable) as error:
             return [error] * count
+        return replies

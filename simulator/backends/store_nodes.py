@@ -70,7 +70,7 @@ class StoreNodes(Backend):
             for name, clock in zip(names, clocks, strict=True)
         }
         self.known: dict[str, Server] = {name: Server(f"redis://{name}") for name in names}
-        self.cell = MapCell(self._founded(random))
+        self.map_cell = MapCell(self._founded(random))
         self.clients: dict[int, StoreClient] = {}
         """Maps the index of each simulated machine to its store client. A restart of the machine's
         process replaces the client.
@@ -92,7 +92,7 @@ class StoreNodes(Backend):
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         self.clients[host] = client = StoreClient(
-            self.environment, self.servers, self.cell, self.known, host, clock, random, process, inbox
+            self.environment, self.servers, self.map_cell, self.known, host, clock, random, process, inbox
         )
         return MemoryEngine(), client  # each host has a session, though a store uses none
 
@@ -167,7 +167,7 @@ class StoreNodes(Backend):
     @property
     def is_whole(self) -> bool:
         """Whether all nodes of the store have their data and accept writes."""
-        nodes = [self.servers[name] for name in self.cell.map.servers]
+        nodes = [self.servers[name] for name in self.map_cell.map.servers]
         return all(
             node.serves and node.marker and node.marker.state == markers.SERVING and not node.refuses for node in nodes
         )

@@ -124,11 +124,11 @@ def check_hand_overs(events: Sequence[Event], is_peaceful: bool) -> Verdict:
                 if asked and asked[0]["token"] < own["token"] < end["token"]:
                     verdict.add("detour", f"{own['who']} led before the named {call['to']}", call, own, end)
     lost_at = {event["id"]: event["at"] for event in reversed(events) if event["what"] == "lost"}
-    for asked in (event for event in events if event["what"] == "asked"):
+    for request in (event for event in events if event["what"] == "asked"):
         verdict.checked += 1
-        earliest = max((lost_at.get(own["id"], 0.0) for own in owns if own["token"] < asked["token"]), default=0.0)
-        if not any(call["who"] == asked["by"] and end["at"] >= earliest for call, end in calls):
-            verdict.add("stale", f"{asked['who']} was asked to resign by a request for an earlier leader", asked)
+        earliest = max((lost_at.get(own["id"], 0.0) for own in owns if own["token"] < request["token"]), default=0.0)
+        if not any(call["who"] == request["by"] and end["at"] >= earliest for call, end in calls):
+            verdict.add("stale", f"{request['who']} was asked to resign by a request for an earlier leader", request)
     return verdict
 
 

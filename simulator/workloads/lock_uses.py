@@ -57,7 +57,8 @@ class Use:
         self.attempt = Attempt(host, f"lock:{self._name}")
 
     def _lock(self, name: str = "", **options: Any) -> aio.Lock:
-        return SimulatedClient(self._host).lock(name or self._name, **self._options | options)
+        lock: aio.Lock = SimulatedClient(self._host).lock(name or self._name, **self._options | options)
+        return lock
 
     async def _work(self, held: Held) -> None:
         """Work under a lease. Then check that it tells the same story in all its ways."""

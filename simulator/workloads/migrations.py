@@ -6,7 +6,7 @@ import contextlib
 import math
 from collections.abc import Generator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal, cast
 
 import redis.asyncio.lock
 from redis.exceptions import LockNotOwnedError
@@ -70,7 +70,7 @@ class ForeignLock(redis.asyncio.lock.Lock):
             raise Unavailable("the old lock's server did not answer")
         return is_done
 
-    async def acquire(self, blocking: Any = True, blocking_timeout: Any = None, token: Any = None) -> bool:
+    async def acquire(self, blocking: Any = True, blocking_timeout: Any = None, token: Any = None, **_: Any) -> bool:
         give_up_at = math.inf if blocking_timeout is None else self._now() + blocking_timeout
         self._token = token
         while not await self._store(token, takes=True):
@@ -79,7 +79,7 @@ class ForeignLock(redis.asyncio.lock.Lock):
             await self._host.environment.scheduler.rest(self._host.plan.ttl_s / 5 * self._host.random.random())
         return True
 
-    async def reacquire(self) -> bool:
+    async def reacquire(self) -> Literal[True]:
         if not await self._store(self._token):
             raise LockNotOwnedError
         return True
@@ -115,7 +115,7 @@ class Migration(Application):
             case "old" if isinstance(old, ForeignLock):
                 return await _only_foreign(host, old)
             case "old":
-                return await _only(host, old, OLD)
+                return await _only(host, cast(aio.Lock, old), OLD)
             case "new":
                 return await _only(host, new, NEW)
             case _:
@@ -152,9 +152,9 @@ async def _both(host: Host, old: aio.Lock | ForeignLock, new: aio.Lock) -> bool:
                     attempt.may_misuse = True  # if this fails, the end of the block has nothing to release
                     await both.release()
                     await both.acquire()
-        elif (lease := await (both.acquire() if way == "acquire" else both.try_acquire())) is not None:
+        elif (taken := await (both.acquire() if way == "acquire" else both.try_acquire())) is not None:
             try:
-                with attempt.holding(lease) as held, _holding_old(host, old):
+                with attempt.holding(taken) as held, _holding_old(host, old):
                     await count_under(host, held)
             finally:
                 await both.release()

@@ -51,6 +51,7 @@ class ClaimObserver(Protocol):
 
     def on_wanted(self, claim_state: ClaimState) -> None:
         """Handle the notification that another client is waiting for the lock that this client holds."""
+        return
 
     def may_release(self, claim_state: ClaimState) -> bool:
         """Return whether the client may now release this lock automatically. ``claim_state`` is the lock's lease.
