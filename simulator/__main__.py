@@ -40,7 +40,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     tallies = count_all(protocols, seeds, options.jobs, progress, options.reach)
     took_s = time.monotonic() - began
     progress.end()
-    for tally in tallies.values():
+    for tally in filter(lambda tally: tally.seeds, tallies.values()):
         print(_summary(tally))
     cpu_s = sum(tally.cpu_s for tally in tallies.values())
     print(f"took {took_s:.1f} s, and {cpu_s:.1f} s of CPU time")
@@ -66,7 +66,7 @@ def _chosen(options: argparse.Namespace) -> list[str]:
         and KINDS[name].backend.name in (options.engine or ENGINES)
     ]
     if not chosen:
-        _refuse("none of these workloads runs on one of these engines")
+        _refuse("no protocol fits these options; name one as lock@redis, or use --workload with --engine")
     for backend in {KINDS[name].backend for name in chosen}:
         try:
             backend.require()
@@ -154,11 +154,14 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--workload", action="append", choices=WORKLOADS, help="only this workload; may be repeated")
     parser.add_argument("--engine", action="append", choices=ENGINES, help="only this engine; may be repeated")
     parser.add_argument("--reach", action="store_true", help="report the lines of the product that no seed ran")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="how many processes; one for each core")
     parser.add_argument(
         "--json", metavar="FILE", type=_to_append_to, help="append the results to this file, a line for each protocol"
     )
-    return parser.parse_args(argv)
+    options = parser.parse_args(argv)
+    if options.jobs < 1:
+        parser.error("--jobs must be 1 or more")
+    return options
 
 
 def _seeds(text: str) -> range:

@@ -4,6 +4,8 @@ code as ``holdfast evict``.
 
 from __future__ import annotations
 
+import contextlib
+
 from holdfast.core.eviction import remove_claim
 from holdfast.errors import HoldfastError
 from holdfast.lab.storm.excuses import surely_waited
@@ -98,3 +100,12 @@ class Operator(Host):
                 "at": began, "what": "fault", "who": self.name, "kind": "evict", "of": turnstile.address,
                 "until": self.environment.scheduler.now, "claims": list(may_have_held), "waited": waited,
             })  # fmt: skip
+
+
+class Onlooker(Operator):
+    """An operator who only looks at each turnstile once, as ``holdfast status`` does."""
+
+    async def _work(self) -> None:
+        for turnstile in list(self.environment.turnstiles.values()):
+            with contextlib.suppress(HoldfastError):
+                await self.session.call(self.session.engine.look(turnstile))

@@ -19,6 +19,7 @@ from .backends.base import Backend
 from .checks import evicted
 from .checks.agreement import PROBES, Agreement
 from .environment import Environment
+from .evictor import Onlooker
 from .host import Host
 from .nemesis import Nemesis
 from .plan import Plan
@@ -165,7 +166,11 @@ class Simulation:
         # A dead process's delayed request may have acquired a lock just now. Wait for two lease TTLs, so that such a
         # lock has expired and is not reported.
         if before := set(self.backend.status()):
+            onlooker = Onlooker(environment, self.backend, "")
+            if self.plan.has("step back"):  # an engine cuts the leases that this made longer when it next touches them
+                onlooker.start()
             scheduler.run(scheduler.now + 2 * self.plan.ttl_s)
+            onlooker.stop()
         for address, claim_id, token in self.backend.status():
             if (address, claim_id, token) in before:
                 found.setdefault(address, []).append(token)

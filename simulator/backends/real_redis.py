@@ -75,6 +75,10 @@ class RealRedis(RedisServer):
         # Redis deletes expired keys on a timer in real time, which would make runs differ. Now they go when touched.
         self.command_on(0, "DEBUG", "SET-ACTIVE-EXPIRE", "0")
 
+    def answers(self) -> bool:
+        """Return whether this server is up. Another process's may answer on the port, but not in this folder."""
+        return (self.folder / "socket").exists() and super().answers()
+
     def environment(self) -> dict[str, str]:
         return self._clock.environment
 

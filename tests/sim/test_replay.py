@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -86,6 +87,14 @@ def test_an_exception_in_a_run_fails_its_seed(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr("holdfast.core.session.Session.mark_held", lambda *_: 1 / 0)
     (violation,) = run(plan_of("lock", 3)).violations
     assert "ZeroDivisionError" in violation
+
+
+def test_two_jobs_each_get_a_server_and_leave_nothing_behind() -> None:
+    require("lock@redis")
+    with tempfile.TemporaryDirectory() as folder:  # a short path, for the sockets
+        command = [sys.executable, "-m", "simulator", "--engine=redis", "--workload=lock", "--workload=rate"]
+        subprocess.run([*command, "--seeds=1-2", "--jobs=2"], env={**os.environ, "TMPDIR": folder}, check=True)
+        assert not os.listdir(folder)
 
 
 def test_one_seed_is_told_as_a_story(capsys: pytest.CaptureFixture[str]) -> None:

@@ -170,6 +170,15 @@ def test_the_time_in_transit_counts_against_max_hold_s() -> None:
         assert hf.lock("x").try_acquire() is not None
 
 
+def test_a_lease_whose_max_hold_s_ran_out_in_transit_is_refused_and_freed() -> None:
+    with holdfast.testing.client() as hf:
+        text = hf.lock("x", ttl_s=10, max_hold_s=1).acquire().detach()
+        hf.clock.advance(2)
+        with pytest.raises(LeaseLost, match="max_hold_s"):
+            hf.other().attach(text)
+        assert hf.lock("x").try_acquire() is not None
+
+
 def test_an_older_text_is_refused_while_the_lease_travels_on() -> None:
     with holdfast.testing.client() as hf:
         first = hf.lock("x").acquire().detach()

@@ -158,6 +158,7 @@ async def _hold_until(session: Session, detached: Detached) -> float:
     left_s = next((view.remaining_s for view in snapshot.claims if view.id == claim_state.claim.id), NEVER_S)
     hold_until = asked_at + detached.hold_s - max(0.0, claim_state.claim.ttl_s - left_s)
     if hold_until <= session.runtime.now():
+        await session.call(session.engine.leave(claim_state.turnstile, claim_state.claim.id, True))
         raise _refused(claim_state, f"its max_hold_s={claim_state.max_hold_s} was over before it was attached")
     return hold_until
 

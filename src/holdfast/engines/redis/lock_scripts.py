@@ -457,20 +457,24 @@ local function claims(key)
   local layout = read()
   if layout then return nil, layout end
   local found, fields, all = {}, {}, call('HGETALL', h)
-  local function add(one, text, since, admitted)
+  local function add(field, since, admitted)
+    local one, text = string.sub(field, 2), fields[field]
     local began, _, length = parse(text)
     since = since or began
-    if since > now then since = now end
+    if since > now then  -- the clock was set back; a dead claim would be shown until the clock has caught up
+      since = now
+      redis.pcall('HSET', h, field, now .. string.sub(text, 17))
+    end
     if left_ms(since, length) > 0 then found[#found + 1] = {one, text, since, admitted} end
   end
   for i = 1, #all, 2 do
     fields[all[i]] = all[i + 1]
-    if string.sub(all[i], 1, 1) == 'l' then add(string.sub(all[i], 2), all[i + 1], nil, 1) end
+    if string.sub(all[i], 1, 1) == 'l' then add(all[i], nil, 1) end
   end
-  if holder then add(holder, fields['c' .. holder], start, 1) end
+  if holder then add('c' .. holder, start, 1) end
   local next = first
   while next and next ~= '' do
-    add(next, fields['c' .. next], nil, 0)
+    add('c' .. next, nil, 0)
     next = fields['n' .. next]
   end
   return found

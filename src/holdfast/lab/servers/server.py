@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-import random
+import secrets
 import shutil
 import signal
 import socket
@@ -68,7 +68,6 @@ def _first_ephemeral_port() -> int:
 
 
 _PORTS = list(range(10_000, max(_first_ephemeral_port(), 20_000)))
-random.SystemRandom().shuffle(_PORTS)
 
 
 def free_port() -> int:
@@ -76,7 +75,7 @@ def free_port() -> int:
     # The ports come from below the ephemeral range that the operating system uses for outgoing connections, so a
     # server's port is still free when it restarts.
     while _PORTS:
-        port = _PORTS.pop()
+        port = _PORTS.pop(secrets.randbelow(len(_PORTS)))  # drawn now, so that forked siblings choose different ones
         with contextlib.suppress(OSError), socket.socket() as probe:
             probe.bind(("127.0.0.1", port))
             return port
