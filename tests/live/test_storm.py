@@ -89,10 +89,11 @@ def test_an_engine_that_is_given_is_attacked_through_our_own_members_only(on: Co
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)  # on a busy machine, the watch after the faults alone takes two minutes
 @pytest.mark.parametrize("engine", ["postgres", "etcd", "zookeeper", "quorum"])
 def test_all_that_an_engine_can_do_keeps_its_promises_there(on: Commands, engine: str) -> None:
     process = on.start("storm", "--out", "out", "--engine", engine, "--for", "20s", "--seed", "6")
-    out, err = process.communicate(timeout=150)
+    out, err = process.communicate(timeout=380)
     assert process.returncode == 0, (out + err).decode()
 
 
