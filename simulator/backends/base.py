@@ -48,7 +48,7 @@ class Backend:
     """The faults of servers that can give a lock two holders. Only wild runs have them."""
     leases: ClassVar[bool] = True
     """Whether the backend has turnstiles. The nodes of a store have none."""
-    notice_s: ClassVar[float] = 0.0
+    notice_s: float = 0.0
     """How long a waiter may take to learn of its turn because the engine polls, on top of the network's delays."""
     constants: ClassVar[Choices] = {}
     """The constants of the engine that each seed draws anew, besides those of the core."""

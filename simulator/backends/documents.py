@@ -99,7 +99,7 @@ class Documents(Backend):
         (clock,) = environment.server_clocks
         features = features_of(environment.plan)
         self.server = DocumentServer(environment.scheduler, clock, features)
-        self.notice_s = notice_s(environment.plan, features)  # type: ignore[misc]
+        self.notice_s = notice_s(environment.plan, features)
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         world = self._environment

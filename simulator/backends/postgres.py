@@ -104,7 +104,7 @@ class Postgres(SingleServer):
         for (route,) in (*environment.request_routes, *environment.reply_routes):
             route.base_s *= NETWORK
         self._url = self.random.choice(self.urls)
-        self.notice_s = signals.POLL_S if self._url == POLLING else 0.0  # type: ignore[misc]
+        self.notice_s = signals.POLL_S if self._url == POLLING else 0.0
         self._asyncio_share = self.random.choice(self.asyncio_shares)
         self._reader = PostgresEngine(DIRECT)
         self._loaded = self.primary  # the copy that is in the real tables

@@ -7,6 +7,7 @@ from typing import Any, ClassVar, TypeVar
 
 from holdfast.contract import Request
 from holdfast.engines.common.operations import run
+from holdfast.engines.quorum import protocol
 from holdfast.engines.quorum.engine import QuorumEngine
 from holdfast.engines.quorum.nodes import NOT_ASKED, QuorumNodes
 from holdfast.engines.quorum.rounds import SITTING_OUT, QuorumRound
@@ -73,6 +74,9 @@ class Quorum(Backend):
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
+        # Waiters poll, the less often the more are ahead of them, and at each renewal of their claims.
+        plan = environment.plan
+        self.notice_s = min(1.5 * protocol.POLL_S * plan.hosts * plan.tasks, 0.4 * plan.ttl_s)
         clocks, constants = environment.server_clocks, of_scripts(environment.plan.constants)
         self._servers = [QuorumServer(environment, number, clock, constants) for number, clock in enumerate(clocks)]
         # No connection is opened to these addresses.

@@ -81,7 +81,7 @@ class Sqlite(Backend):
         self._parked: list[Callable[[], None]] = []
         self._last_tokens = [0]
         # After its socket has overflowed, a client checks all its claims, but only so often.
-        self.notice_s = environment.plan.tasks // renewer.CHECKED_CLAIMS * renewer.CHECK_PAUSE_S  # type: ignore[misc]
+        self.notice_s = environment.plan.tasks // renewer.CHECKED_CLAIMS * renewer.CHECK_PAUSE_S
         if environment.plan.has("power cut"):
             machine.after_commit.append(self._note_last_token)
 
