@@ -210,6 +210,15 @@ def test_a_text_has_the_ten_fields_of_earlier_releases_and_theirs_is_attached(re
 # -- members
 
 
+def test_a_loss_is_reported_once_also_after_the_member_has_come_back() -> None:
+    with holdfast.testing.client() as hf:
+        membership = hf.group("g").join()
+        membership.lose()
+        hf.clock.advance(1)
+        assert membership.is_held
+        assert [membership.wait_lost(0), membership.wait_lost(0)] == [True, False]
+
+
 def test_a_program_that_joins_again_by_itself_stays_one_member() -> None:
     with holdfast.testing.client() as hf:
         membership = hf.group("g").join(b"web")

@@ -99,8 +99,8 @@ class MemberLease(MemberLeaseBase, Lease):
     """The lease with which this process is a member of a group. `Group.join` returns one.
 
     If the lease is lost, by an outage or an eviction, the process joins again in the background, as a member with a new
-    id and token. Until then the state is LOST. `on_lost` and `wait_lost` report the end of the present lease, so call
-    them again to learn of a later loss.
+    id and token. Until then the state is LOST. `on_lost` reports the end of the present lease, so call it again to
+    learn of a later loss.
     """
 
     __slots__ = ()
@@ -111,6 +111,13 @@ class MemberLease(MemberLeaseBase, Lease):
         Raises `LeaseLost` if the lease is lost at the moment. The process does not join again then, either.
         """
         drive(rejoining.leave(self))
+
+    def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until the lease is lost, and return True. Return True at once for a loss since the last call.
+
+        Return False if the membership is released, or if ``timeout_s`` seconds pass first.
+        """
+        return drive(rejoining.wait_lost(self, timeout_s))
 
 
 class Health(HealthBase):

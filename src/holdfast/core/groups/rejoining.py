@@ -9,6 +9,7 @@ import contextlib
 from ...errors import HoldfastError, LeaseLost
 from ...messages import get_logger
 from ..claim_state import ClaimObserver, ClaimState
+from ..locks import lease
 from ..locks.lease import LeaseBase, hand_out
 from ..renewal.releases import pause_s
 from . import group
@@ -50,6 +51,17 @@ async def leave(membership: MemberLeaseBase) -> None:
     await membership._session.release(membership._claim_state)
 
 
+async def wait_lost(membership: MemberLeaseBase, timeout_s: float | None) -> bool:
+    """Wait as for any lease. A loss that no call has reported yet counts, also if the member is back by now."""
+    claim_state = membership._claim_state
+    rejoiner = claim_state.observer
+    assert isinstance(rejoiner, _Rejoiner)
+    is_lost = rejoiner.has_unreported_loss or await lease.wait_lost(membership._session, claim_state, timeout_s)
+    if is_lost:
+        rejoiner.has_unreported_loss = False
+    return is_lost
+
+
 class _Rejoiner(ClaimObserver):
     """Observes the claims of one membership, and makes a new one whenever the last is lost."""
 
@@ -60,6 +72,7 @@ class _Rejoiner(ClaimObserver):
         self.key = first.turnstile.address, first.claim.payload
         self._followed: ClaimState | None = None
         self._is_stopped = False
+        self.has_unreported_loss = False
 
     @property
     def has_been_lost(self) -> bool:
@@ -88,6 +101,7 @@ class _Rejoiner(ClaimObserver):
                 return
             self._followed = None
         if claim_state.ended == "lost" and self._is_wanted:
+            self.has_unreported_loss = True
             self._session.runtime.spawn(self._rejoin(claim_state), "holdfast-rejoin")
         else:
             self.stop()
