@@ -14,6 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from simulator.protocols import KINDS
+
 FOLDER = Path(__file__).resolve().parent.parent / "docs" / "project" / "evidence"
 PAGE = FOLDER.parent / "evidence.md"
 PLACE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -80,13 +82,18 @@ def table(head: list[str], rows: list[list[str]], numbers: int = 0) -> str:
 
 
 def simulator() -> str:
-    names = ("seeds", "wild", "acquisitions", "faults")
-    rows = [
-        [run["protocol"], run["commit"], *(f"{run[name]:,}" for name in names), bound(run["violations"], run["seeds"])]
-        for run in latest("simulator")
-    ]
-    head = ["protocol", "commit", "seeds", "of them wild", "acquisitions", "faults", "seeds with a violation, at 95 %"]
-    return table(head, rows, 5)
+    """Return a table with a row for each engine, which adds up the last run of each of its workloads."""
+    engines: dict[tuple[str, str], list[Run]] = {}
+    for run in latest("simulator"):
+        engines.setdefault((KINDS[run["protocol"]].backend.name, run["commit"]), []).append(run)
+    rows: list[list[str]] = []
+    for (engine, commit), runs in engines.items():
+        seeds, *more, failed = (
+            sum(run[name] for run in runs) for name in ("seeds", "wild", "acquisitions", "faults", "violations")
+        )
+        rows.append([engine, commit, *(f"{count:,}" for count in (len(runs), seeds, *more)), bound(failed, seeds)])
+    counts = ["workloads", "seeds", "of them wild", "acquisitions", "faults", "seeds with a violation, at 95 %"]
+    return table(["engine", "commit", *counts], rows, len(counts))
 
 
 def violations(storm: Run) -> str:
