@@ -126,4 +126,7 @@ def plan_of(protocol: str, seed: int) -> Plan:
         evictions=EVICTIONS if backend.leases else (),
         constants={**CORE, **backend.constants} if backend.leases else backend.constants,
     )
-    return workload.fitted(backend.fitted(make(protocol, seed, ranges)))
+    plan = make(protocol, seed, ranges)
+    if not backend.leases:  # no check of agreement needs a quiet network, and slow replies make replicas differ
+        plan = plan.but(has_slow_messages=True)
+    return workload.fitted(backend.fitted(plan))

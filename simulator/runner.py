@@ -9,7 +9,6 @@ import json
 import multiprocessing
 import os
 import signal
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -18,6 +17,7 @@ from pathlib import Path
 
 import holdfast
 
+from .backends.virtual_clock import exit_now
 from .plan import Plan
 from .protocols import plan_of
 from .reach import Marks, measuring
@@ -128,7 +128,7 @@ def _counted(protocols: Sequence[str], seeds: range, jobs: int, reach: bool) -> 
 def _begin_worker() -> None:
     """Leave Ctrl-C to the main process. When that ends the worker, exit in order, so that real servers are stopped."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    signal.signal(signal.SIGTERM, exit_now)
 
 
 def _count_chunk(chunk: tuple[str, Sequence[int], bool]) -> Tally:

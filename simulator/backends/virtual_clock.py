@@ -52,6 +52,17 @@ class Closable(Protocol):
 
 S = TypeVar("S", bound=Closable)
 
+_closers: list[Callable[[], object]] = []
+
+
+def exit_now(number: int, _: object) -> None:
+    """Handle a signal by closing this process's servers and ending it. A simulated task could catch `SystemExit`."""
+    try:
+        for close in _closers:
+            close()
+    finally:
+        os._exit(128 + number)
+
 
 def one_per_process(start: Callable[[], S]) -> Callable[[], S]:
     """Return a function that starts a server at its first call in a process. The server is closed when that ends."""
@@ -62,7 +73,7 @@ def one_per_process(start: Callable[[], S]) -> Callable[[], S]:
         if process not in servers:
             servers[process] = start()
             # Unlike `atexit`, this also runs in the workers of a pool, and only in the process that registered it.
-            multiprocessing.util.Finalize(None, servers[process].close, exitpriority=0)
+            _closers.append(multiprocessing.util.Finalize(None, servers[process].close, exitpriority=0))
         return servers[process]
 
     return server

@@ -18,7 +18,7 @@ from holdfast.store.transport.node_health import NodeHealth
 from simulator.protocols import plan_of
 from simulator.simulation import run
 
-SEEDS = (*range(60, 400), *range(1, 60))  # in an order in which most mistakes are found soon
+SEEDS = (1374, 212, *range(1, 1500))  # the first two find the mistakes that few seeds show
 
 
 def no_fences(patch: pytest.MonkeyPatch) -> None:
