@@ -257,26 +257,26 @@ def test_a_quorum_is_asked_node_by_node_and_a_majority_that_is_away_is_unsafe(tm
 # -- etcd
 
 
-def test_an_etcd_is_read_without_a_word_in_its_log_and_told_where_it_does_not_sync(
-    etcd_session: EtcdServer, etcd_url: str
-) -> None:
-    def stands() -> tuple[Any, Any, list[bytes]]:
-        status = etcd_session.status()
-        return status["raftIndex"], status["header"]["revision"], etcd_session.keys()
+def test_an_etcd_is_read_without_a_word_in_its_log_and_told_where_it_does_not_sync(etcd_server: EtcdServer) -> None:
+    """The server is its own: on a shared one, the lease of an earlier test may expire, which is an entry in the log."""
 
-    with holdfast.connect(etcd_url) as client, client.lock("x", ttl_s=60):
+    def stands() -> tuple[Any, Any, list[bytes]]:
+        status = etcd_server.status()
+        return status["raftIndex"], status["header"]["revision"], etcd_server.keys()
+
+    with holdfast.connect(etcd_server.url) as client, client.lock("x", ttl_s=60):
         before = stands()
-        report = look(etcd_url)
+        report = look(etcd_server.url)
         assert stands() == before
     assert of(report, "cluster").severity == "note"  # one member
     assert of(report, "alarm").severity == "fine"
-    assert [one.where for one in report.facts.nodes if one.clock] == [etcd_session.address]
+    assert [one.where for one in report.facts.nodes if one.clock] == [etcd_server.address]
     writes = iter(range(1000))
 
     def is_told() -> bool:  # once it has written enough to tell
-        etcd_session.request("kv/put", {"key": "ZA==", "value": f"{next(writes):04}"})
+        etcd_server.request("kv/put", {"key": "ZA==", "value": f"{next(writes):04}"})
         time.sleep(0.11)  # it commits its store every 0.1 s
-        return bad(look(etcd_url)) == {"fsync": "unsafe"}
+        return bad(look(etcd_server.url)) == {"fsync": "unsafe"}
 
     eventually(is_told)
 
