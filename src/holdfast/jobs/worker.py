@@ -4,10 +4,10 @@ record whether it succeeded.
 
 from __future__ import annotations
 
-import random
 import threading
 from collections.abc import Callable, Sequence
 
+from ..chance import chance
 from ..errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from ..messages import get_logger
 from ..numbers import count
@@ -122,7 +122,7 @@ class ItemRunner:
             if outcome.note:
                 self._report_lost_output(items, outcome)
         elif tries < self._settings.retry:
-            pause_s = min(RETRY_MAX_S, RETRY_MIN_S * 2**tries) * (0.5 + random.random() / 2)
+            pause_s = min(RETRY_MAX_S, RETRY_MIN_S * 2**tries) * (0.5 + chance.random() / 2)
             self._partitions.retry(part, items, tries + 1, pause_s)
         else:
             for one in items:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import random
 import signal
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from ..chance import chance
 from ..clock import monotonic
 from ..core.locks.options import ttl_of
 from ..errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable, Unsupported
@@ -151,7 +151,7 @@ class LeaderRunner:
         except (Unavailable, OutcomeUnknown, LeaseLost, StaleToken) as trouble:
             self._tell(f"cannot take part in the leader election, trying again: {trouble}")
             self._manager.tell(status=f"cannot stand by: {trouble}")
-            self._pause(1.0 + random.random())
+            self._pause(1.0 + chance.random())
             return None
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
@@ -219,7 +219,7 @@ class LeaderRunner:
                     f"{self._policy.window_s:g} s; the last failure was: {ended.why}"
                 )
                 return None
-            delay_s = min(LONGEST_DELAY_S, FIRST_DELAY_S * 2 ** min(count - 1, DOUBLINGS)) * (0.5 + random.random())
+            delay_s = min(LONGEST_DELAY_S, FIRST_DELAY_S * 2 ** min(count - 1, DOUBLINGS)) * (0.5 + chance.random())
             self._tell(f"{ended.why} (restart {count} of {self._policy.restarts} in {delay_s:.1f} s)")
             self._manager.tell(status=f"{ended.why}, restart {count} of {self._policy.restarts}")
             term.note("restarting", ended.why)

@@ -6,13 +6,13 @@ import asyncio
 import collections
 import contextlib
 import inspect
-import random
 import threading
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from .. import clock
+from ..chance import chance
 from ..contract import AsyncLink, Deliver, Request
 from ..model import NEVER_S, Signal, Turnstile
 
@@ -125,7 +125,7 @@ class AsyncioRuntime:
         self._last: tuple[Callable[[], Any], Callable[[], _TaskValues | None]] = (lambda: None, lambda: None)
 
     wall = staticmethod(clock.wall)
-    random = staticmethod(random.random)
+    random = staticmethod(chance.random)
     mutex = staticmethod(threading.Lock)
     block_canceller = staticmethod(BlockCanceller)
     lock = staticmethod(asyncio.Lock)

@@ -7,7 +7,6 @@ simply block the thread and never suspend. So `drive` can run such a coroutine t
 from __future__ import annotations
 
 import queue
-import random
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
@@ -15,6 +14,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from .. import clock
+from ..chance import chance
 from ..clock import monotonic
 from ..contract import BlockingLink, Deliver, Request
 from ..errors import Unsupported
@@ -176,7 +176,7 @@ class ThreadRuntime:
         self.local_values: Callable[[], dict[Any, Any]] = partial(getattr, threading.local(), "__dict__")
 
     wall = staticmethod(clock.wall)
-    random = staticmethod(random.random)
+    random = staticmethod(chance.random)
     mutex = staticmethod(threading.RLock)  # reentrant, because a signal handler may close the client or release a lock
     mailbox = staticmethod(ThreadMailbox)
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 import collections
 import contextlib
 import inspect
-import random
 import threading
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
@@ -21,6 +20,7 @@ from typing import Any, TypeVar
 import trio
 
 from .. import clock
+from ..chance import chance
 from ..contract import BlockingLink, Deliver, Request
 from ..messages import get_logger
 from ..model import Signal, Turnstile
@@ -108,7 +108,7 @@ class TrioRuntime:
         self.spawn(self._keep_open(), "holdfast-link")
 
     wall = staticmethod(clock.wall)
-    random = staticmethod(random.random)
+    random = staticmethod(chance.random)
     mutex = staticmethod(threading.Lock)
     block_canceller = staticmethod(BlockCanceller)
     lock = staticmethod(trio.Lock)

@@ -10,7 +10,6 @@ import contextlib
 import functools
 import os
 import queue
-import random
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -18,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from ... import clock
+from ...chance import chance
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...messages import get_logger
@@ -91,7 +91,7 @@ class DocumentLink:
         environment = Environment(
             clock.now,
             clock.wall,
-            random.Random().random,  # a private generator, since the application may seed the global one
+            chance.random,
             machine_id(),
             lambda: os.urandom(6).hex(),
             self._store.most_bytes,

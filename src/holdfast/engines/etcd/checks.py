@@ -7,10 +7,10 @@ are in doubt are checked together in batches, so even thousands of them need few
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from ...chance import chance
 from ...clock import monotonic
 from ...errors import HoldfastError
 from ...messages import get_logger
@@ -178,7 +178,7 @@ class ClaimChecks:
                 known = [self._report(check, [next(responses) for _ in check.operations], reply) for check in checks]
             except HoldfastError as error:
                 log.debug("could not read the status of this client's lock requests from etcd, will retry: %s", error)
-                await asyncio.sleep(pause_s * random.uniform(0.5, 1))
+                await asyncio.sleep(pause_s * chance.uniform(0.5, 1))
                 pause_s = min(1.0, pause_s * 2)
                 continue
             inconclusive.difference_update(batch)

@@ -37,12 +37,12 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-import random
 from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from ...chance import chance
 from ...contract import LAYOUT
 from ...core import turnstile as rule
 from ...errors import other_layout
@@ -135,7 +135,7 @@ class TurnstileKeys:
                     self._used.add(slot)
                     return slot
         slots = 2 * (len(taken) + len(self._used)) + MIN_SLOTS
-        while (slot := random.randrange(slots)) in self._used or slot in taken:
+        while (slot := chance.randrange(slots)) in self._used or slot in taken:
             pass
         self._used.add(slot)
         return slot

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import random
 from collections.abc import Callable
 from typing import Any
 
+from ...chance import chance
 from ...clock import monotonic
 from ...errors import HoldfastError, Unavailable
 from ...messages import get_logger
@@ -171,7 +171,7 @@ class KeyWatches:
             members.failed(member, "the connection of the watches broke")
             if monotonic() - began > CONNECT_S:
                 pause_s = 0.02
-            await asyncio.sleep(pause_s * random.uniform(0.5, 1))
+            await asyncio.sleep(pause_s * chance.uniform(0.5, 1))
             pause_s = min(2.0, pause_s * 2)
 
     async def _watch(self) -> None:

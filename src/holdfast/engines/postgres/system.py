@@ -6,7 +6,6 @@ The simulator passes a `System` of its own, and so runs the links in virtual tim
 from __future__ import annotations
 
 import contextlib
-import random
 import secrets
 import socket
 import threading
@@ -14,6 +13,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from ... import clock
+from ...chance import chance
 from ...thread_queue import ThreadQueue
 from ..common import own_thread
 from . import connecting
@@ -48,7 +48,7 @@ class System:
     """The real operating system."""
 
     monotonic: Callable[[], float] = staticmethod(clock.monotonic)
-    random: Callable[[], float] = staticmethod(random.random)
+    random: Callable[[], float] = staticmethod(chance.random)
     thread_id: Callable[[], int] = staticmethod(threading.get_ident)
 
     def new_inbox(self) -> str:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import random
 import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, TypeVar, cast
 
+from ...chance import chance
 from ...clock import monotonic
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
@@ -156,7 +156,7 @@ class QuorumNodes(NodeGroup[int]):
         self,
         targets: Sequence[RedisTarget],
         now: Callable[[], float] = monotonic,
-        random: Callable[[], float] = random.random,
+        random: Callable[[], float] = chance.random,
     ) -> None:
         self.now, self.random = now, random
         self.all = [QuorumNode(target, now, random) for target in targets]

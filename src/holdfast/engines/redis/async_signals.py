@@ -6,10 +6,10 @@ The design is explained in signals.py, which has the synchronous version.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from ...chance import chance
 from ...contract import Deliver
 from ...errors import HoldfastError, Unavailable
 from ...messages import get_logger
@@ -82,7 +82,7 @@ class AsyncRedisSubscriber:
                     break
                 except HoldfastError as error:
                     log.debug("could not reconnect to Redis for notifications, will try again: %s", error)
-                    await asyncio.sleep(pause_s * random.uniform(0.5, 1))
+                    await asyncio.sleep(pause_s * chance.uniform(0.5, 1))
                     pause_s = min(2.0, pause_s * 2)
 
     async def _wait_until_lost(self) -> None:

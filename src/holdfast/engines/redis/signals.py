@@ -9,12 +9,12 @@ In a Redis 7 cluster, changes to a lock's queue are published within one shard o
 from __future__ import annotations
 
 import contextlib
-import random
 import socket
 import threading
 from collections.abc import Callable
 from typing import Any
 
+from ...chance import chance
 from ...clock import monotonic
 from ...contract import Deliver
 from ...errors import HoldfastError, Unavailable
@@ -118,7 +118,7 @@ class RedisSubscriber:
                     break
                 except HoldfastError as error:
                     log.debug("the connection for notifications from Redis cannot be reopened yet, retrying: %s", error)
-                    self._closing.wait(pause_s * random.uniform(0.5, 1))
+                    self._closing.wait(pause_s * chance.uniform(0.5, 1))
                     pause_s = min(2.0, pause_s * 2)
         if self.connection is not None:
             self.connection.close()

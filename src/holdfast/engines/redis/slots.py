@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import functools
 import itertools
-import random
 from binascii import crc_hqx
 from collections.abc import Generator, Sequence
 from typing import Any, NamedTuple
 
+from ...chance import chance
 from ...errors import HoldfastError, Misuse, Unavailable
 from .deployments import Address, ClusterAddresses
 from .protocol import MAYBE_REPLACED, ErrorReply, ScriptCall, WaitCommand, following, pack, reply_or_error
@@ -103,7 +103,7 @@ class SlotMap:
         # The list is in the order in which to try the nodes: those discovered from the cluster (shuffled), then the
         # configured seed nodes, and last any that have failed.
         nodes = list(self._nodes)
-        random.shuffle(nodes)
+        chance.shuffle(nodes)
         return sorted(dict.fromkeys([*nodes, *self._cluster.seeds]), key=self._doubtful.__contains__)
 
     def doubt(self, node: Address) -> None:
@@ -132,7 +132,7 @@ class SlotMap:
 
     def any_node(self) -> Address:
         """Return the address of a random primary server of the Redis cluster."""
-        return random.choice(self.primaries or self.known_nodes())
+        return chance.choice(self.primaries or self.known_nodes())
 
     def move(self, slot: int, address: str, sender: Address) -> None:
         """Record that a hash slot has moved to another node of the Redis cluster."""

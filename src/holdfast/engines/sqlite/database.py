@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import random
 import sqlite3
 import threading
 import time
@@ -19,6 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from ...chance import chance
 from ...clock import monotonic
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from .file import is_missing, open_empty, open_file
@@ -117,7 +117,7 @@ class SqliteFile:
                 left_s = until - monotonic()
                 if not wait or left_s <= 0:
                     raise
-            time.sleep(min(left_s, pause_s * (0.5 + random.random())))
+            time.sleep(min(left_s, pause_s * (0.5 + chance.random())))
             pause_s = min(MAX_PAUSE_S, pause_s * 1.5)
         if self._commits >= CHECKPOINT_EVERY:
             self._commits = 0

@@ -10,13 +10,13 @@ keeps the file locked. After an ordinary fork, a handler in this module closes t
 from __future__ import annotations
 
 import os
-import random
 import sys
 import time
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
+from ...chance import chance
 from ...private_files import give_to_owner
 
 if sys.platform == "win32":
@@ -176,7 +176,7 @@ def dead_processes(folder: Path, among: list[str] | None = None) -> Iterator[str
     """
     if among is None:
         found = clients(folder)
-        among = random.sample(found, min(MAX_STALE_CHECKS, len(found)))
+        among = chance.sample(found, min(MAX_STALE_CHECKS, len(found)))
     for inbox in among:
         path = folder / (inbox + SUFFIX)
         try:

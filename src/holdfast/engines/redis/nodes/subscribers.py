@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import random
 import socket
 import threading
 from collections.abc import Generator, Mapping, Sequence
 from typing import Any, Generic
 
+from ....chance import chance
 from ....errors import Unavailable
 from ....messages import get_logger
 from ...common.operations import run
@@ -77,7 +77,7 @@ class NodeSubscription(Generic[K]):
 
 def pause_s(attempts: int) -> float:
     """Return how many seconds to wait before the next attempt to connect."""
-    return min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2.0 ** min(attempts, 10)) * random.uniform(0.5, 1)
+    return min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2.0 ** min(attempts, 10)) * chance.uniform(0.5, 1)
 
 
 def is_message(reply: Any) -> bool:

@@ -9,11 +9,11 @@ import contextlib
 import http.client
 import json
 import queue
-import random
 import threading
 from collections.abc import Callable
 from urllib.parse import quote
 
+from .....chance import chance
 from .....clock import monotonic
 from .....errors import HoldfastError, Misuse
 from .....messages import get_logger
@@ -115,7 +115,7 @@ class LeaseWatch(DocumentWatch):
                     # To restart or close the watch, another thread breaks the connection on purpose and puts an item in
                     # the queue `_wake`. No item is there, so this error is a real failure.
                     failures += 1
-                    pause_s = min(LONGEST_PAUSE_S, 0.05 * 2**failures) * (0.5 + random.random())
+                    pause_s = min(LONGEST_PAUSE_S, 0.05 * 2**failures) * (0.5 + chance.random())
                     if isinstance(error, Throttled):
                         pause_s = max(pause_s, error.pause_s)
                     log.log(
