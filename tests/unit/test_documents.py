@@ -20,7 +20,7 @@ import holdfast
 import holdfast.aio
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
-from holdfast.engines.document import write_turns
+from holdfast.engines.document import queue_cache, write_turns
 from holdfast.engines.document.contents import OBSERVED_TOMBSTONES, RECENT
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE
@@ -629,3 +629,18 @@ def test_a_waiter_that_becomes_the_first_is_told_once_to_ask_before_the_holders_
     for _ in range(2):
         waiter._run(waiter.client.look(LOCK, waiter.now + 1))
     assert heard == [Signal(CHECK, "c")]
+
+
+def test_a_waiter_sees_a_dead_holder_expire_however_many_other_queues_it_uses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_cache, "QUEUES_KEPT", 2)
+    store = MemoryStore(tells_time=False, waits=False)
+    for _ in range(5):
+        Machine(store).enter(f"dead {_}", nowait=True)
+    waiter = Machine(store)
+    waiter.enter("b")
+    for turn in range(2):
+        waiter.now += 6
+        for number in range(20):
+            waiter.call(waiter.engine.look(Turnstile("lock", f"other {turn} {number}", 1)))
+        assert waiter.renew("b") is (State.WAITING, State.ADMITTED)[turn]
+    assert len(waiter.client._queues._queues) <= 3

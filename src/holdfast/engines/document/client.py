@@ -49,7 +49,7 @@ class DocumentClient:
             woken=environment.waits,
             nudge=nudge,
         )
-        self._queues = QueueCache()
+        self._queues = QueueCache(self.news.is_watched)
         self._unused = UnusedQueues(self._documents, environment.clock, nudge)
         self.turns = WriteTurns(environment.clock)
         self.cells = Cells(self._documents, namespace, environment.clock)

@@ -246,6 +246,10 @@ class News:
             if watched.is_followed and self.follower is not None:
                 self.follower.unfollow(watched.turnstile)
 
+    def is_watched(self, turnstile: Turnstile) -> bool:
+        """Return whether this client has a claim in the queue, or watches its members."""
+        return turnstile.address in self._queues
+
     def is_followed(self, turnstile: Turnstile) -> bool:
         """Return whether the database notifies this client when the given lock changes."""
         watched = self._queues.get(turnstile.address)

@@ -7,22 +7,25 @@ from __future__ import annotations
 
 import contextlib
 from collections import OrderedDict
+from collections.abc import Callable
 
+from ...model import Turnstile
 from ..common.queue_change import ClaimQueue
 from .contents import Known, QueueState
 
 QUEUES_KEPT = 4096
-"""The maximum number of lock queues in a client's cache. The least recently used one is dropped first. Dropping a queue
-is safe: it only has to be read from the database again.
-"""
+"""How many queues a client caches, besides those that it needs. The least recently used one is dropped first."""
 
 
 class QueueCache:
-    """A client's cache of database records, each holding one lock's queue of holders and waiters. The client's threads
-    share the cache without a mutex.
+    """A client's copies of queues. Its threads share the cache without a mutex.
+
+    A copy also says since when the client has seen each claim unrenewed, which no read can bring back. So a queue stays
+    for as long as ``is_needed`` says so.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_needed: Callable[[Turnstile], bool]) -> None:
+        self._is_needed = is_needed
         self._queues: OrderedDict[str, Known[QueueState]] = OrderedDict()
 
     def get(self, key: str) -> Known[QueueState] | None:
@@ -53,10 +56,18 @@ class QueueCache:
         self._queues[key] = known
         with contextlib.suppress(KeyError):  # Another thread may have just evicted this key from the cache.
             self._queues.move_to_end(key)
-        with contextlib.suppress(KeyError):  # another thread may have emptied the cache meanwhile
-            while len(self._queues) > QUEUES_KEPT:
-                self._queues.popitem(last=False)
+        # Two tries for each new queue keep the cache within twice the number of the needed ones.
+        for _ in range(min(2, len(self._queues) - QUEUES_KEPT)):
+            self._drop_oldest()
         return known
+
+    def _drop_oldest(self) -> None:
+        with contextlib.suppress(KeyError, RuntimeError, StopIteration):  # another thread has changed the cache
+            key = next(iter(self._queues))
+            if (queue := self.queue(key)) is not None and self._is_needed(queue.turnstile):
+                self._queues.move_to_end(key)
+            else:
+                del self._queues[key]
 
     def forget(self, key: str) -> None:
         """Remove the database record ``key`` from this cache, after it was deleted from the database."""
