@@ -68,22 +68,34 @@ create() {
     fi
 }
 
+install() { # install EXTRAS
+    if [ -n "${VERSIONS:-}" ]; then # pip cannot choose the lowest versions
+        has uv || "$venv/bin/python" -m pip install --quiet --disable-pip-version-check uv
+        uv=$(command -v uv || echo "$venv/bin/uv")
+        "$uv" pip install --quiet --python "$venv/bin/python" --upgrade --resolution "$VERSIONS" --editable ".[$1]"
+    elif "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
+        "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --editable ".[$1]"
+    elif has uv; then
+        uv pip install --quiet --python "$venv/bin/python" --editable ".[$1]"
+    else
+        fail "$venv has no pip. Remove it (make clean) and run this again."
+    fi
+}
+
 if ! fits "$venv/bin/python"; then
     create
 fi
 say "installing holdfast[$extras] into $venv"
 rm -f src/holdfast/placement/_kernel*.so # force a rebuild; a failure causes the warning at the end
-if [ -n "${VERSIONS:-}" ]; then # pip cannot choose the lowest versions
-    has uv || "$venv/bin/python" -m pip install --quiet --disable-pip-version-check uv
-    uv=$(command -v uv || echo "$venv/bin/uv")
-    "$uv" pip install --quiet --python "$venv/bin/python" --upgrade --resolution "$VERSIONS" --editable ".[$extras]"
-elif "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
-    "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --editable ".[$extras]"
-elif has uv; then
-    uv pip install --quiet --python "$venv/bin/python" --editable ".[$extras]"
-else
-    fail "$venv has no pip. Remove it (make clean) and run this again."
-fi || fail "the packages could not be installed (see above); a network is needed the first time."
+case ,$extras, in
+*,test,*)
+    install "$extras,test-compiled" || {
+        say "trying again without uWSGI, which needs a C compiler and Python.h; its tests will be skipped"
+        install "$extras"
+    }
+    ;;
+*) install "$extras" ;;
+esac || fail "the packages could not be installed (see above); a network is needed the first time."
 kernel=$("$venv/bin/python" -c 'from holdfast.placement import kernel; print(kernel())')
 [ "$kernel" = c ] ||
     say "the kernel in C was not built (are a C compiler and Python.h installed?): placements run in Python, ten times slower"
