@@ -15,9 +15,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from holdfast.engines.sqlite import liveness, signals
-from holdfast.engines.sqlite.database import NO_FILE, FileBusy
+from holdfast.engines.sqlite.database import FileBusy
 from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.engines.sqlite.file import PAGE_BYTES, prepare_tables
+from holdfast.engines.sqlite.forking import NO_FILE
 from holdfast.engines.sqlite.signals import SignalPort
 from holdfast.engines.sqlite.system import OperatingSystem
 from holdfast.errors import OutcomeUnknown, Unavailable

@@ -6,12 +6,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import sys
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from .. import forks
 from ..contract import Capabilities, Engine
 from ..core.locks.options import check_patience
 from ..core.locks.sticky import StickyLeases
@@ -66,6 +66,7 @@ class AsyncClientBase(OneInProcess):
 
         Raises `Misuse` after `aclose`.
         """
+        forks.check()
         loop = _running_loop()
         return self._live.get(loop) or self._open(loop)
 
@@ -98,6 +99,7 @@ class AsyncClientBase(OneInProcess):
 
     async def _close(self) -> None:
         """Close this client's connections on the running event loop. Later use of the client raises `Misuse`."""
+        forks.check()
         self._closed = True
         session = self._live.pop(_running_loop(), None)
         if session is not None:
@@ -145,5 +147,4 @@ def _after_fork() -> None:
         client._after_fork()  # pyright: ignore[reportPrivateUsage]
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+forks.in_child(_after_fork)

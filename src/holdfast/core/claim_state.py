@@ -9,6 +9,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
+from .. import forks
 from ..hooks.event import LeaseLife
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
 from ..runtime import Mailbox
@@ -182,7 +183,10 @@ class ClaimState:
             self.life.step(step, self.turnstile, self.claim, self.token, why)
 
     def is_over(self, now: float) -> bool:
-        """Return whether the lease has expired, was refuted to the second renewer, or has outlived its ticket."""
+        """Return whether the lease has expired, was refuted to the second renewer, has outlived its ticket, or belongs
+        to the parent of this process.
+        """
+        forks.check()
         if self.helper_deadline is not None:
             until = self.helper_deadline()
             if until == REFUTED:

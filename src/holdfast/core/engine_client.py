@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
-from .. import model
+from .. import forks, model
 from ..contract import Engine, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
@@ -58,11 +58,13 @@ class EngineClient:
 
     def refuse_fork(self) -> None:
         """Raise `LeaseLost` in a forked child process, which may not use the leases of its parent."""
+        forks.check()
         if self.abandoned:
             raise LeaseLost(self.abandoned)
 
     def refuse_closed(self) -> None:
         """Raise `Misuse` if the client was closed."""
+        forks.check()
         if self.renewer.closing:
             self._refuse()
 
@@ -174,6 +176,7 @@ class EngineClient:
 
         Raises `Unavailable` if the server cannot be reached.
         """
+        self.refuse_fork()
         if self.listening:
             return await self._listen(give_up_at)
         return await self._first_listens.run(object(), give_up_at, self._listen_first)
@@ -207,6 +210,7 @@ class EngineClient:
     async def unwatch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
         """Stop notifying this client when others join or leave the queue of a lock."""
         # If the request to unsubscribe fails, the engine keeps sending notifications, and this client ignores them.
+        forks.check()
         address = turnstile.address
         with self.mutex:
             mailboxes = self.watchers.get(address)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from .. import forks
 from ..contract import Engine
 from ..errors import HoldfastError, LeaseLost, OutcomeUnknown, Unavailable
 from ..hooks.event import Hook, LeaseLife
@@ -104,6 +105,7 @@ class Session(EngineClient):
 
         Raises `Unavailable` if the engine (the service that stores the locks) does not answer.
         """
+        forks.check()
         runtime, renewer = self.runtime, self.renewer
         if renewer.closing or (self._listens_first and not self.listening):
             await self._prepare(give_up_at)
@@ -300,6 +302,7 @@ class Session(EngineClient):
         If the server is unreachable, return normally and retry the release in the background. No error is raised,
         because the lock protected the caller's work to the end.
         """
+        forks.check()
         if self._receives_replies():
             self.renewer.release_unused(claim_state)
             return
@@ -347,6 +350,7 @@ class Session(EngineClient):
     async def release_many(self, claim_states: Sequence[ClaimState]) -> None:
         """Release many leases with one request."""
         # If a lease cannot be released now, its release is retried in the background.
+        forks.check()
         now = self.runtime.now()
         due: list[ClaimState] = []
         for claim_state in claim_states:
@@ -384,6 +388,7 @@ class Session(EngineClient):
         """
         # The release is always sent at least once. If it has not succeeded after `patience_s` seconds, a background
         # task takes over the retries.
+        forks.check()
         try:
             self._give_up(claim_state)
             if claim_state.first_sent is not None:

@@ -7,7 +7,6 @@ are updated with each event.
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from collections.abc import Iterator
 from opentelemetry.metrics import CallbackOptions, MeterProvider, Observation, get_meter
 from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tracer
 
-from .. import __version__
+from .. import __version__, forks
 from .event import ENDS, KINDS, Event
 from .series import BUCKETS_S, Key, Label, SeriesKeys
 
@@ -43,8 +42,7 @@ class OpenTelemetry:
         self._series: dict[Key, OpenTelemetrySeries] = {}
         self._lock = threading.RLock()
         self._holds: dict[int, Span] = {}  # the span of each held lease, by the lease's id (`Event.life`)
-        if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._forget)
+        forks.in_child(self._forget)
         self._tracer = get_tracer("holdfast", __version__, tracer_provider)
         meter = get_meter("holdfast", __version__, meter_provider)
         meter.create_observable_counter(

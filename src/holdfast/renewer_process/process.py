@@ -219,7 +219,7 @@ class _Child:
             except BaseException:
                 ours.close()
                 raise
-        self._finalizer = weakref.finalize(self, _kill, self._pid, ours)
+        self._finalizer = weakref.finalize(self, _kill, self._pid, ours, os.getpid())
         # The finalizer need not run when this program exits: the helper process that renews leases ends by itself
         # once its socket is closed.
         self._finalizer.atexit = False
@@ -261,13 +261,15 @@ class _Child:
         self._socket.close()
 
 
-def _kill(pid: int, ours: socket.socket) -> None:
+def _kill(pid: int, ours: socket.socket, program: int) -> None:
     """Kill the helper process ``pid``, which renews a client's leases. This is called when the client is
     garbage-collected without having been closed.
 
     Also close ``ours``, the client's end of the socket to that process.
     """
     ours.close()
+    if os.getpid() != program:  # a forked child may collect the client before it notices the fork
+        return
     with contextlib.suppress(OSError):
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)

@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .. import pickling
+from .. import forks, pickling
 from ..contract import Capabilities, Engine
 from ..core.held_leases import LeaseHolder
 from ..core.locks.options import check_patience
@@ -63,6 +63,7 @@ class ClientBase(pickling.OneInProcess):
     @property
     def session(self) -> Session:
         """The `Session` of this client, opened at the first use. Raises `Misuse` after `close`."""
+        forks.check()
         return self._live or self._open()
 
     def _open(self) -> Session:
@@ -93,6 +94,7 @@ class ClientBase(pickling.OneInProcess):
 
     def _close(self) -> None:
         """Close this client's connections. Later use of the client raises `Misuse`."""
+        forks.check()
         with self._lock:
             self._closed = True
             session, self._live = self._live, None
@@ -158,8 +160,7 @@ def _after_fork() -> None:
     _sessions.clear()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+forks.in_child(_after_fork)
 
 
 _exit_message = ""
@@ -174,6 +175,7 @@ def close_all() -> None:
         "this process is ending, and has closed its clients; to use a client in an atexit function, import "
         "holdfast before you register the function"
     )
+    forks.check()
     for client in list(_clients):
         with contextlib.suppress(Exception):
             client._close()  # pyright: ignore[reportPrivateUsage]

@@ -19,6 +19,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from .. import forks
 from ..clock import monotonic
 from ..contract import Capabilities
 from ..core.renewal.releases import AT_ONCE
@@ -63,6 +64,7 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
     Only the main thread can install the signal handler. To install it early, before another thread opens the session,
     call this function without ``session``.
     """
+    forks.check()
     if engine.scope != "fleet":
         return
     if session is not None:
@@ -125,6 +127,7 @@ def release_all() -> None:
     and waiting for it would deadlock. The leases are therefore released in new threads, over new connections. This
     function waits at most `PATIENCE_S` seconds for those threads.
     """
+    forks.check()
     waits: list[_thread.LockType] = []
     with contextlib.suppress(Exception):
         for session in list(_sessions):
@@ -195,5 +198,4 @@ def _after_fork_in_child() -> None:
     _forking.clear()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
+forks.around(_before_fork, _after_fork, _after_fork_in_child)

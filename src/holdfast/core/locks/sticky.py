@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import functools
 
+from ... import forks
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
 from ...model import NEVER_S, Claim, State
 from ..claim_state import ClaimState
@@ -238,6 +239,7 @@ class StickyBase(LeaseBase):
 
     def _end_use(self) -> ClaimState | None:
         try:
+            forks.check()
             return self._claim_state.kept_lease.end_use(self._claim_state)
         except BaseException:
             # An exception such as KeyboardInterrupt has interrupted the release, so finish it in the background.

@@ -400,6 +400,7 @@ class Renewer(ClaimRegistry):
         """Mark all leases as lost in a forked child process, because they belong to its parent."""
         for claim_state in self.claim_states.values():
             claim_state.ended, claim_state.why = "lost", why
+            claim_state.deadline, claim_state.helper_deadline = -NEVER_S, None
             # The lease belongs to the parent process. Clear these references, so that the forked child neither releases
             # the lease nor reports events about it.
             claim_state.handle = claim_state.life = None

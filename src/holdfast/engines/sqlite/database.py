@@ -1,6 +1,6 @@
 """A SQLite connection that all threads of a client share.
 
-This module runs transactions, waits while the file is busy, translates SQLite's errors, and handles forks.
+This module runs transactions, waits while the file is busy, and translates SQLite's errors.
 
 A mutex lets one thread at a time use the connection. With a connection per thread, the threads would instead wait for
 each other in SQLite's busy handler, which sleeps.
@@ -9,11 +9,9 @@ each other in SQLite's busy handler, which sleeps.
 from __future__ import annotations
 
 import contextlib
-import os
 import sqlite3
 import threading
 import time
-import weakref
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
@@ -22,6 +20,7 @@ from ...chance import chance
 from ...clock import monotonic
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from .file import is_missing, open_empty, open_file
+from .forking import NO_FILE, ProcessConnection, file_at
 
 T = TypeVar("T")
 
@@ -49,15 +48,12 @@ A signal handler or finalizer can interrupt a transaction and need the database 
 The interrupted transaction is then rolled back and retried.
 """
 
-NO_FILE = (0, 0)
-"""The placeholder for the pair ``(device, inode)`` when the database file does not exist."""
-
 
 class FileBusy(Unavailable):
     """Raised if another transaction on the SQLite file did not end in time."""
 
 
-class SqliteFile:
+class SqliteFile(ProcessConnection):
     """A SQLite database file on which all threads of a process run their transactions. The first transaction opens it.
 
     If the file does not exist, it is created. With ``creates=False``, it is instead treated as an
@@ -65,18 +61,11 @@ class SqliteFile:
     """
 
     def __init__(self, path: Path, creates: bool = True) -> None:
-        self.path = path
+        super().__init__(path)
         self._creates = creates
-        self._connection: sqlite3.Connection | None = None
         self.file = NO_FILE
         self._check_at = 0.0
-        self._closed = False
-        # An RLock is used because it records which thread owns it. If the owner were kept in a separate variable, a
-        # KeyboardInterrupt could leave that variable out of date.
-        self._lock = threading.RLock()
         self._commits = 0
-        self._checkpointing = threading.Lock()
-        _files[id(self)] = self
 
     @property
     def is_open(self) -> bool:
@@ -95,7 +84,7 @@ class SqliteFile:
 
         That happens when a signal handler interrupts a transaction and then uses the file itself.
         """
-        return self._lock._is_owned()  # type: ignore[attr-defined, no-any-return]
+        return self._lock._is_owned()  # type: ignore[no-any-return]
 
     def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
         """Run ``work(connection)`` in a SQLite transaction, commit, and return its result.
@@ -171,7 +160,7 @@ class SqliteFile:
 
     def _unlock(self) -> None:
         """Roll back an unfinished transaction, and let other threads begin theirs."""
-        if self._lock._is_owned():  # type: ignore[attr-defined]
+        if self._lock._is_owned():
             self._roll_back_unfinished()
             self._lock.release()
 
@@ -230,7 +219,7 @@ class SqliteFile:
         if self._closed:
             raise Unavailable(f"this client's connection to {self.path} is closed")
         former = None
-        if self._connection is not None and self._file_at_path() != self.file:
+        if self._connection is not None and file_at(self.path) != self.file:
             former, self._connection = self._connection, None
         try:
             return self._connection or self._open()
@@ -242,13 +231,8 @@ class SqliteFile:
                 former.close()
 
     def _open(self) -> sqlite3.Connection:
-        if _unusable and os.path.realpath(self.path) in _unusable:
-            raise Misuse(
-                f"this process was forked in the middle of a transaction on {self.path} and cannot use the file: start "
-                "processes with the method 'spawn', or fork while no call to holdfast is running"
-            )
         if self._creates or not is_missing(self.path):
-            connection, self.file = open_file(self.path), self._file_at_path()
+            connection, self.file = self._connect(open_file), file_at(self.path)
         else:
             connection, self.file = open_empty(), NO_FILE
         if self._connection is not None:  # a signal handler has already opened another connection
@@ -256,14 +240,6 @@ class SqliteFile:
             return self._connection
         self._connection = connection
         return connection
-
-    def _file_at_path(self) -> tuple[int, int]:
-        """Return the device and the inode number of the SQLite file."""
-        try:
-            found = os.stat(self.path)
-        except OSError:
-            return NO_FILE
-        return found.st_dev, found.st_ino
 
     def _translate(self, error: sqlite3.Error, committing: bool) -> HoldfastError:
         """Return the exception of holdfast for an error of SQLite."""
@@ -285,11 +261,6 @@ class SqliteFile:
             return OutcomeUnknown(f"the commit to {self.path} failed, and may or may not have taken effect: {error}")
         return Unavailable(f"{self.path} cannot be used: {error}")
 
-    def _drop_connection(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
-
     def close(self, timeout_s: float) -> None:
         """Close the connection to the SQLite file, unless another thread still uses it after ``timeout_s`` seconds."""
         self._closed = True
@@ -302,79 +273,3 @@ class SqliteFile:
                 self._drop_connection()
             finally:
                 self._lock.release()
-
-    # The following methods handle forks. A child process would inherit SQLite's record of which files it has locked,
-    # and that record is wrong in the child. So all files are closed before a fork.
-
-    def close_for_fork(self) -> bool:
-        """Close the connection before a fork, because a child process must not inherit it."""
-        # The result is False if the connection could not be closed, because a running transaction did not end in time.
-        if self._lock._is_owned() or not self._lock.acquire(timeout=FORK_S):  # type: ignore[attr-defined]
-            return False
-        if not self._checkpointing.acquire(timeout=FORK_S):
-            self._lock.release()
-            return False
-        self._drop_connection()
-        return True
-
-    def after_fork_in_parent(self) -> None:
-        self._checkpointing.release()
-        self._lock.release()
-
-    def after_fork_in_child(self, was_closed: bool) -> None:
-        """Mark this SQLite connection as closed in a forked child process, which must not
-        use its parent's connection.
-        """
-        self._lock = threading.RLock()
-        self._checkpointing = threading.Lock()
-        self._closed = True
-        self._check_at = 0.0
-        if not was_closed:
-            # The parent forked in the middle of a transaction, so its connection was still open. SQLite does not
-            # support carrying an open database across a fork, so the child must never use this file.
-            _unusable.add(os.path.realpath(self.path))
-            _inherited.append(self._connection)
-            self._connection = None
-
-
-class _Fork(threading.local):
-    def __init__(self) -> None:
-        self.closed: list[SqliteFile] = []
-
-
-FORK_S = 1.0
-"""The SQLite connection must be closed before `os.fork`, because a child process must not inherit it. This is how many
-seconds to wait for another thread's transaction to end first.
-"""
-
-_files: weakref.WeakValueDictionary[int, SqliteFile] = weakref.WeakValueDictionary()
-_fork = _Fork()
-_inherited: list[sqlite3.Connection | None] = []
-_unusable: set[str] = set()
-"""Paths of files that this process can't use, because it was forked in the middle of a transaction on them."""
-
-
-def _before_fork() -> None:
-    _fork.closed = []
-    # `close_for_fork` takes each file's mutex. To avoid deadlocks, always visit the files in the order of their
-    # creation. `valuerefs` returns a copy, so other threads may add files meanwhile.
-    for reference in _files.valuerefs():
-        file = reference()
-        if file is not None and file.close_for_fork():
-            _fork.closed.append(file)
-
-
-def _after_in_parent() -> None:
-    while _fork.closed:
-        _fork.closed.pop().after_fork_in_parent()
-
-
-def _after_in_child() -> None:
-    closed = set(_fork.closed)
-    _fork.closed = []
-    for file in list(_files.values()):
-        file.after_fork_in_child(file in closed)
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_in_parent, after_in_child=_after_in_child)

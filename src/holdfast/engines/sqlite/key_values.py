@@ -6,9 +6,7 @@ The file holds only plain keys and values. It supports neither distributed locks
 from __future__ import annotations
 
 import contextlib
-import os
 import sqlite3
-import threading
 from collections.abc import Generator, Iterable
 from pathlib import Path
 
@@ -16,6 +14,7 @@ from ...clock import wall
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from ...private_files import make_file, make_folder
 from .file import refuse_network
+from .forking import ProcessConnection
 
 APPLICATION_ID = 0x486F6C4E  # "HolN" in ASCII
 LAYOUT = 1
@@ -41,18 +40,15 @@ CREATE INDEX kept_until ON kept (until_ms) WHERE until_ms > 0;
 """
 
 
-class SqliteKeyValues:
+class SqliteKeyValues(ProcessConnection):
     """Stores keys and values in a SQLite file."""
 
     # Keys are grouped into namespaces called spaces, and may expire. `prefix` is prepended to the name of each space,
     # so that several instances can share one file.
 
     def __init__(self, path: Path, prefix: str) -> None:
-        self._path, self._prefix = path, f"{prefix}/"
-        self._lock = threading.Lock()
-        self._connection: sqlite3.Connection | None = None
-        self._pid = 0
-        self._closed = False
+        super().__init__(path)
+        self._prefix = f"{prefix}/"
 
     def now_ms(self) -> int:
         return int(wall() * 1000)
@@ -66,7 +62,7 @@ class SqliteKeyValues:
         with self._lock:
             if self._closed:
                 raise Unavailable(
-                    f"the SQLite file {self._path} was closed by this client; create a new client to use it again"
+                    f"the SQLite file {self.path} was closed by this client; create a new client to use it again"
                 )
             with self._errors_as(Unavailable):
                 connection = self._open()
@@ -86,16 +82,14 @@ class SqliteKeyValues:
         try:
             yield
         except sqlite3.Error as error:
-            raise kind(f"SQLite failed on {self._path}: {error}") from error
+            raise kind(f"SQLite failed on {self.path}: {error}") from error
         except OSError as error:
-            raise kind(f"the SQLite file {self._path} cannot be used: {error.strerror or error}") from error
+            raise kind(f"the SQLite file {self.path} cannot be used: {error.strerror or error}") from error
 
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            if self._connection is not None and self._pid == os.getpid():
-                self._connection.close()
-            self._connection = None
+            self._drop_connection()
 
     # The following methods must be called inside a transaction.
 
@@ -155,8 +149,8 @@ class SqliteKeyValues:
         return self._connection
 
     def _open(self) -> sqlite3.Connection:
-        if self._connection is None or self._pid != os.getpid():  # a forked child must not use its parent's connection
-            self._connection, self._pid = _open_file(self._path), os.getpid()
+        if self._connection is None:
+            self._connection = self._connect(_open_file)
         return self._connection
 
 
@@ -190,6 +184,7 @@ def _open_file(path: Path) -> sqlite3.Connection:
             raise Unsupported(f"SQLite cannot keep a write-ahead log beside {path}: use a file on a local disk")
         # With the value FULL, data survives a power failure.
         connection.execute("PRAGMA synchronous = FULL")
+        _pragma(connection, "user_version")  # the first read opens the write-ahead log
     except BaseException:
         connection.close()
         raise

@@ -4,7 +4,7 @@ A process keeps its file locked with flock as long as it lives. The kernel relea
 Checking process ids would be unsafe, because they are reused, and differ between containers.
 
 An flock is shared by all copies of the file descriptor. So a child process that is deliberately given the descriptor
-keeps the file locked. After an ordinary fork, a handler in this module closes the child's copy at once.
+keeps the file locked. A forked child closes its copy as soon as it notices the fork.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
+from ... import forks
 from ...chance import chance
 from ...private_files import give_to_owner
 
@@ -201,5 +202,4 @@ def _after_fork() -> None:
         lock.close(remove=False)
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+forks.in_child(_after_fork)

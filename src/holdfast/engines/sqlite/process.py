@@ -20,7 +20,7 @@ from ...errors import HoldfastError, Misuse, Unavailable
 from ...messages import get_logger
 from ...model import Signal, Turnstile
 from .claims import ATTACHED
-from .database import NO_FILE
+from .forking import NO_FILE
 from .listener import MISSED, SignalListener
 from .signals import SignalPort
 from .system import Liveness, OperatingSystem

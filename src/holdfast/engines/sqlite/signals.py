@@ -18,6 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from pathlib import Path
 
+from ... import forks
 from ...errors import Misuse
 from ...model import Signal
 from ...private_files import give_to_owner
@@ -258,5 +259,4 @@ def _after_fork() -> None:
         signal_socket.close_in_child()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+forks.in_child(_after_fork)

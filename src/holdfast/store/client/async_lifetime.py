@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import weakref
 from functools import partial
 from typing import Any
 
-from ... import pickling
+from ... import forks, pickling
 from ...aio.client import Client
 from ...errors import Misuse
 from ..data.map import StoreMap
@@ -25,42 +24,51 @@ class AsyncStoreBase(pickling.OneInProcess):
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options
-        self._running: dict[asyncio.AbstractEventLoop, AsyncRunningStore] = {}
+        self._opened: dict[asyncio.AbstractEventLoop, AsyncRunningStore] = {}
         self._opening: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
         self._closed = False
         _stores.add(self)
+
+    @property
+    def _running(self) -> dict[asyncio.AbstractEventLoop, AsyncRunningStore]:
+        """What this process has opened. It is never the parent's, whose writer id a child must not use."""
+        forks.check()
+        return self._opened
 
     async def _open(self) -> AsyncRunningStore:
         """Return the running event loop's connections to the servers of the key-value store.
         The first call opens them.
         """
+        forks.check()
         loop = asyncio.get_running_loop()
         async with self._opening.setdefault(loop, asyncio.Lock()):
             if self._closed:
                 raise Misuse("this store is closed: make a new ShardedStore")
-            for other in [other for other in self._running if other.is_closed()]:
-                del self._running[other], self._opening[other]
-            if loop not in self._running:
+            for other in [other for other in self._opened if other.is_closed()]:
+                del self._opened[other], self._opening[other]
+            if loop not in self._opened:
                 map = self._map
                 if self._client is not None:
                     map = await map_cell.load(self._client.session, self._name)
                 assert map is not None
                 running = AsyncRunningStore(map, self._options, self._client)
-                weakref.finalize(self, running.forget).atexit = False
+                _all.add(running)
+                weakref.finalize(self, _forget, running).atexit = False
                 try:
                     await running.begin()
                 except BaseException:
                     await running.close()
                     raise
-                self._running[loop] = running
-            return self._running[loop]
+                self._opened[loop] = running
+            return self._opened[loop]
 
     async def _close(self) -> None:
         """Close this store's connections in every event loop that has used it."""
         # Only the connections of the running event loop are awaited. Other event loops close theirs shortly afterwards.
+        forks.check()
         self._closed = True
-        running = self._running.pop(asyncio.get_running_loop(), None)
-        others, self._running = self._running, {}
+        running = self._opened.pop(asyncio.get_running_loop(), None)
+        others, self._opened = self._opened, {}
         if running is not None:
             await running.close()
         for other in others.values():
@@ -72,10 +80,7 @@ class AsyncStoreBase(pickling.OneInProcess):
         return pickling.reduce("store", again, self._closed)
 
     def _after_fork(self) -> None:
-        for running in self._running.values():
-            running.abandon()
-            _inherited.append(running)
-        self._running, self._opening = {}, {}
+        self._opened, self._opening = {}, {}
 
 
 def _make(
@@ -87,15 +92,25 @@ def _make(
 
 
 _stores: weakref.WeakSet[AsyncStoreBase] = weakref.WeakSet()
+_all: weakref.WeakSet[AsyncRunningStore] = weakref.WeakSet()
 # A forked child keeps the connections that it inherited in this list. If they were garbage-collected, they would close
 # sockets that the parent still uses.
 _inherited: list[AsyncRunningStore] = []
 
 
+def _forget(running: AsyncRunningStore) -> None:
+    forks.check()
+    if running in _all:
+        running.forget()
+
+
 def _after_fork() -> None:
+    for running in list(_all):
+        running.abandon()
+        _inherited.append(running)
+    _all.clear()
     for store in list(_stores):
         store._after_fork()  # pyright: ignore[reportPrivateUsage]
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+forks.in_child(_after_fork)

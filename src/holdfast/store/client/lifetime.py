@@ -6,13 +6,12 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import os
 import threading
 import weakref
 from functools import partial
 from typing import Any
 
-from ... import pickling
+from ... import forks, pickling
 from ...errors import Misuse
 from ...runtimes.threads import drive, refuse_subinterpreter
 from ...sync.client import Client
@@ -31,35 +30,44 @@ class StoreBase(pickling.OneInProcess):
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options
-        self._running: RunningStore | None = None
+        self._opened: RunningStore | None = None
         self._opening = threading.RLock()
         self._closed = False
         _stores.add(self)
 
+    @property
+    def _running(self) -> RunningStore | None:
+        """What this process has opened. It is never the parent's, whose writer id a child must not use."""
+        forks.check()
+        return self._opened
+
     def _open(self) -> RunningStore:
         """Return the store's connections. The first call opens them."""
+        forks.check()
         with self._opening:
             if self._closed:
                 raise Misuse("this store is closed: make a new ShardedStore")
-            if self._running is None:
+            if self._opened is None:
                 refuse_subinterpreter()
                 map = self._map
                 if self._client is not None:
                     map = drive(map_cell.load(self._client.session, self._name))
                 assert map is not None
                 running = RunningStore(map, self._options, self._client)
-                if self._running is not None:  # a signal handler interrupted this call and connected first
+                if self._opened is not None:  # a signal handler interrupted this call and connected first
                     running.close()
-                    return self._running
-                self._running = running
-                weakref.finalize(self, running.forget).atexit = False
-            return self._running
+                    return self._opened
+                self._opened = running
+                _all.add(running)
+                weakref.finalize(self, _forget, running).atexit = False
+            return self._opened
 
     def _close(self) -> None:
         """Close the store's connections. Later use of the store raises `Misuse`."""
+        forks.check()
         with self._opening:
             self._closed = True
-            running, self._running = self._running, None
+            running, self._opened = self._opened, None
         if running is not None:
             running.close()
 
@@ -69,10 +77,7 @@ class StoreBase(pickling.OneInProcess):
         return pickling.reduce("store", again, self._closed)
 
     def _after_fork(self) -> None:
-        running, self._running, self._opening = self._running, None, threading.RLock()
-        if running is not None:
-            running.abandon()
-            _inherited.append(running)
+        self._opened, self._opening = None, threading.RLock()
 
 
 def _make(
@@ -84,18 +89,28 @@ def _make(
 
 
 _stores: weakref.WeakSet[StoreBase] = weakref.WeakSet()
+_all: weakref.WeakSet[RunningStore] = weakref.WeakSet()
 # In a forked child, this list keeps the parent's store objects from being garbage-collected, which would close sockets
 # that the parent still uses.
 _inherited: list[RunningStore] = []
 
 
+def _forget(running: RunningStore) -> None:
+    forks.check()
+    if running in _all:
+        running.forget()
+
+
 def _after_fork() -> None:
+    for running in list(_all):
+        running.abandon()
+        _inherited.append(running)
+    _all.clear()
     for store in list(_stores):
         store._after_fork()  # pyright: ignore[reportPrivateUsage]
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+forks.in_child(_after_fork)
 
 
 @atexit.register

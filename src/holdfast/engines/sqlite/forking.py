@@ -1,0 +1,149 @@
+"""Keeps a forked child from using its parent's SQLite connections.
+
+SQLite records for the whole process which files it has locked. A child inherits that record but not the locks, and a
+new connection would rely on it, and could corrupt the file. So the child must have closed every inherited connection to
+a file before it opens one. Where it is possible, the parent closes them before the fork.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import threading
+import weakref
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from ... import forks
+from ...errors import Misuse
+
+FORK_S = 1.0
+"""How long a fork waits for another thread's transaction to end."""
+
+NO_FILE = (0, 0)
+"""The placeholder for the pair ``(device, inode)`` when a file does not exist."""
+
+
+def file_at(path: Path | str) -> tuple[int, int]:
+    """Return the device and the inode number of a file, or `NO_FILE`."""
+    try:
+        found = os.stat(path)
+    except OSError:
+        return NO_FILE
+    return found.st_dev, found.st_ino
+
+
+class ProcessConnection:
+    """The base class of objects that keep a connection to a SQLite file. In a forked child, they are closed."""
+
+    def __init__(self, path: Path) -> None:
+        forks.check()
+        self.path = path
+        self._connection: sqlite3.Connection | None = None
+        self._closed = False
+        self._log = NO_FILE
+        self._new_mutexes()
+        _files[id(self)] = self
+
+    def _new_mutexes(self) -> None:
+        # An RLock records which thread owns it. If the owner were kept in a separate variable, a KeyboardInterrupt
+        # could leave that variable out of date.
+        self._lock: Any = threading.RLock()
+        self._checkpointing = threading.Lock()
+
+    def _connect(self, connect: Callable[[Path], sqlite3.Connection]) -> sqlite3.Connection:
+        """Return ``connect(path)``. Raises `Misuse` if this process could not close an inherited connection."""
+        if _unusable and (why := _unusable.get(os.path.realpath(self.path))):
+            raise Misuse(why)
+        connection = connect(self.path)
+        self._log = self._log_at_path()
+        return connection
+
+    def _log_at_path(self) -> tuple[int, int]:
+        return file_at(f"{os.path.realpath(self.path)}-wal")
+
+    def _drop_connection(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+    def _take_mutexes(self, timeout_s: float) -> bool:
+        """Wait until nobody uses the file, and keep it so. Return False if that takes too long."""
+        if self._lock._is_owned() or not self._lock.acquire(timeout=timeout_s):
+            return False
+        if not self._checkpointing.acquire(timeout=timeout_s):
+            self._lock.release()
+            return False
+        return True
+
+    def close_for_fork(self) -> bool:
+        """Close the connection until `after_fork_in_parent`. Return False if a transaction did not end in time."""
+        if not self._take_mutexes(FORK_S):
+            return False
+        self._drop_connection()
+        return True
+
+    def after_fork_in_parent(self) -> None:
+        self._checkpointing.release()
+        self._lock.release()
+
+    def after_fork_in_child(self, was_closed: bool) -> None:
+        """Close this object in a forked child, or else mark its file as unusable."""
+        if not was_closed and not self._take_mutexes(0.0):
+            self._leak(
+                f"this process was forked in the middle of a transaction on {self.path} and cannot use the file: start "
+                "processes with the method 'spawn', or fork while no call to holdfast is running"
+            )
+        elif self._connection is not None and self._log_at_path() not in (self._log, NO_FILE):
+            # Closing may delete the write-ahead log, which is no longer the one that this connection knows.
+            self._leak(
+                f"this process was forked by C code while its parent had {self.path} open, and cannot use the file: "
+                "close the client before the fork, or do not use it until after the fork"
+            )
+        self._drop_connection()
+        self._new_mutexes()
+        self._closed = True
+
+    def _leak(self, why: str) -> None:
+        """Keep the connection from ever being closed, and refuse all further use of the file with ``why``."""
+        _unusable[os.path.realpath(self.path)] = why
+        _leaked.append(self._connection)
+        self._connection = None
+
+
+class _Fork(threading.local):
+    def __init__(self) -> None:
+        self.closed: list[ProcessConnection] = []
+
+
+_files: weakref.WeakValueDictionary[int, ProcessConnection] = weakref.WeakValueDictionary()
+_fork = _Fork()
+_leaked: list[sqlite3.Connection | None] = []
+_unusable: dict[str, str] = {}
+"""Why this process cannot use a file, by the file's real path."""
+
+
+def _before_fork() -> None:
+    _fork.closed = []
+    # `close_for_fork` takes each file's mutex. To avoid deadlocks, always visit the files in the order of their
+    # creation. `valuerefs` returns a copy, so other threads may add files meanwhile.
+    for reference in _files.valuerefs():
+        file = reference()
+        if file is not None and file.close_for_fork():
+            _fork.closed.append(file)
+
+
+def _after_in_parent() -> None:
+    while _fork.closed:
+        _fork.closed.pop().after_fork_in_parent()
+
+
+def _after_in_child() -> None:
+    closed, _fork.closed = set(_fork.closed), []
+    for file in list(_files.values()):
+        file.after_fork_in_child(file in closed)
+
+
+forks.around(_before_fork, _after_in_parent)
+forks.in_child(_after_in_child)

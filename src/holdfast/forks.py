@@ -1,0 +1,106 @@
+"""Notices that this process is a forked child, and has every part of holdfast drop what it inherited.
+
+Python runs its fork hooks only after `os.fork`, and not when C code forks, as uWSGI does. So code calls `check` before
+it uses or creates anything that belongs to one process, such as a connection, an id or a lease.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import sys
+import threading
+from collections.abc import Callable
+
+from .messages import get_logger
+
+log = get_logger("holdfast.process")
+
+_MADV_WIPEONFORK = 18
+
+
+class _PidMark:
+    """A flag that is cleared by a fork, for systems that cannot wipe memory. It compares process ids."""
+
+    _pid = 0
+
+    def __getitem__(self, _: int) -> int:
+        return self._pid == os.getpid()
+
+    def __setitem__(self, _: int, __: int) -> None:
+        self._pid = os.getpid()
+
+
+def _new_mark() -> mmap.mmap | _PidMark:
+    """Return memory that reads as 0 in a forked child.
+
+    Reading it takes no system call, and it is right even if the child has its parent's id, as in a new PID namespace.
+    """
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE)
+            page.madvise(_MADV_WIPEONFORK)
+            try:
+                page.madvise(-1)
+            except OSError:  # an emulator that accepts even this advice has ignored the first as well
+                return page
+    return _PidMark()
+
+
+_mark = _new_mark()
+_mark[0] = 1
+_in_child: list[Callable[[], object]] = []
+# Both are kept by process id, since a thread that does not exist here may have been using them at the fork.
+_mutexes: dict[int, threading.RLock] = {}
+_noticing: set[int] = set()
+
+
+def check() -> None:
+    """Call the functions of `in_child` if this process has been forked since they last ran."""
+    if not _mark[0]:
+        _notice()
+
+
+def _notice() -> None:
+    pid = os.getpid()
+    with _mutexes.setdefault(pid, threading.RLock()):
+        if _mark[0] or pid in _noticing:
+            return
+        try:
+            _noticing.add(pid)
+            for forget in _in_child:
+                try:
+                    forget()
+                except Exception:
+                    log.exception("this forked process could not drop all that it inherited from its parent")
+            _mark[0] = 1
+        finally:
+            _noticing.clear()
+    _mutexes.clear()
+
+
+def in_child(forget: Callable[[], object]) -> None:
+    """Have ``forget`` called once in each forked child, before the child uses holdfast.
+
+    After a fork by C code, that may be long after the fork, and in any thread.
+    """
+    check()
+    _in_child.append(forget)
+
+
+def around(before: Callable[[], object], in_parent: Callable[[], object], at_once: Callable[[], object] = int) -> None:
+    """Have functions called by the forking thread: before `os.fork`, then in the parent, and ``at_once`` in the child.
+
+    None of them is called if C code forks.
+    """
+
+    def prepare() -> None:
+        check()
+        before()
+
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=prepare, after_in_parent=in_parent, after_in_child=at_once)
+
+
+around(int, int, check)

@@ -1,0 +1,156 @@
+"""A fork by C code, as in uWSGI, runs none of Python's hooks. The child shares nothing with its parent all the same."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.live, pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")]
+
+PRELUDE = """
+import asyncio, ctypes, gc, os, sys, threading, time, traceback
+import holdfast
+from holdfast import aio, forks
+
+url = sys.argv[1]
+# A thread that asks for the GIL at the moment of the fork would block the child for ever.
+sys.setswitchinterval(1000)
+
+def fork():
+    time.sleep(0.05)
+    return ctypes.PyDLL(None).fork()
+
+def in_child(body):
+    if (child := fork()) == 0:
+        try:
+            body()
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+
+def refused(action):
+    try:
+        action()
+    except holdfast.LeaseLost as lost:
+        assert "fork" in str(lost), lost
+    else:
+        raise AssertionError(f"{action} was not refused")
+"""
+
+
+def run(program: str, url: str) -> None:
+    command = [sys.executable, "-c", PRELUDE + program, url]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
+    assert (done.returncode, done.stderr) == (0, ""), done.stderr
+
+
+@pytest.mark.parametrize("mark", ["forks._mark", "forks._PidMark()"])
+@pytest.mark.parametrize("engine", ["sqlite", "redis"])
+def test_whatever_the_child_does_first_it_holds_nothing(engine: str, mark: str, request: pytest.FixtureRequest) -> None:
+    program = f"""
+forks._mark = {mark}
+forks._mark[0] = 1
+hf = holdfast.connect(url)
+lease, sticky = hf.lock("x", ttl_s=600).acquire(), hf.lock("s", ttl_s=600, sticky=True).acquire()
+opened, inbox = hf.cell("ledger").open(lease), hf.session.runtime.inbox
+
+def is_lost():
+    assert (lease.state, lease.is_held, lease.remaining_s) == ("LOST", False, 0)
+
+def competes():
+    assert hf.lock("x").try_acquire() is None
+    assert hf.session.runtime.inbox != inbox
+    hf.lock("own").acquire().release()
+
+def competes_in_threads():
+    found = []
+    threads = [threading.Thread(target=lambda: found.append(hf.session)) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert found == [hf.session] * 4 and hf.session.runtime.inbox != inbox
+
+for first in (is_lost, competes, competes_in_threads, hf.close, lambda: holdfast.connect(url).ping()):
+    in_child(first)
+for first in (lease.release, lease.ensure_held, lease.detach, sticky.release, lambda: opened.put(b"by the child")):
+    in_child(lambda: refused(first))
+if (child := fork()) == 0:
+    sys.exit()
+os.waitpid(child, 0)
+with holdfast.connect(url) as other:
+    assert other.lock("x").try_acquire() is other.lock("s").try_acquire() is None
+opened.put(b"by the parent")
+lease.release()
+"""
+    run(program, request.getfixturevalue(f"{engine}_url"))
+
+
+def test_siblings_do_not_take_each_others_claim_for_their_own(url: str) -> None:
+    program = """
+hf = holdfast.connect(url, patience_s=30)
+hf.lock("warm-up").acquire().release()
+taken, done = os.pipe(), os.pipe()
+if (first := fork()) == 0:
+    os.close(done[1])
+    with hf.lock("x"):
+        os.write(taken[1], b".")
+        os.read(done[0], 1)
+    os._exit(0)
+os.close(taken[1])
+assert os.read(taken[0], 1)
+
+def second():
+    assert hf.lock("x").try_acquire() is None
+
+in_child(second)
+os.close(done[1])
+assert os.waitpid(first, 0)[1] == 0
+hf.lock("x").acquire(timeout_s=60).release()
+"""
+    run(program, url)
+
+
+def test_an_event_loop_that_goes_on_in_the_child_gets_a_session_of_its_own(redis_url: str) -> None:
+    program = """
+hf, loop = aio.connect(url), asyncio.new_event_loop()
+
+async def inbox():
+    return hf.session.runtime.inbox
+
+parents = loop.run_until_complete(inbox())
+
+def child():
+    assert loop.run_until_complete(inbox()) != parents
+
+in_child(child)
+"""
+    run(program, redis_url)
+
+
+def test_a_child_does_not_go_on_with_its_parents_store(tmp_path: Path) -> None:
+    program = """
+store = holdfast.ShardedStore([f"{url}/{number}.db" for number in range(3)])
+store.set("key", b"parent")
+parents = store._running
+for thread in parents._threads:  # it would be in a transaction now and then
+    parents._stop()
+    thread.join()
+
+def child():
+    assert store.get("key") == b"parent"
+    store.set("key", b"child")
+    assert store._running is not parents
+    # Only a process that has these locks keeps others from deleting the write-ahead logs that it uses.
+    assert not os.path.exists("/proc/locks") or f" {os.getpid()} " in open("/proc/locks").read()
+
+in_child(child)
+assert store.get("key") == b"child"
+"""
+    run(program, f"sqlite://{tmp_path}")
