@@ -14,6 +14,7 @@ from holdfast.engines.redis.protocol import ScriptCall, bulk
 from holdfast.engines.redis.target import target_at
 from holdfast.errors import Misuse
 from holdfast.store.data import marker as markers
+from holdfast.store.data.beat import NodeBeat
 from holdfast.store.data.record import MOST, NONE, Record, RecordKey, WriteStamp
 from holdfast.store.data.requests import (
     UNKNOWN_NODE,
@@ -23,6 +24,7 @@ from holdfast.store.data.requests import (
     EndTurn,
     FenceReply,
     JoinStore,
+    KeepBeats,
     NodeRefusal,
     NodeRequest,
     ProbeNode,
@@ -124,7 +126,10 @@ class Orders:
 
     def any(self) -> NodeRequest:
         pick, origin = self.random.choice, self.origin()
-        match self.random.randrange(18):
+        match self.random.randrange(19):
+            case 18:
+                beat = NodeBeat(pick((0, 9, 10, 1_800_000_000_000)), pick(("", "one")), pick(("", "run1")))
+                return KeepBeats(origin, {pick(("x", "ü y")): beat})
             case 0 | 1 | 2 | 3:
                 return WriteRecords(origin, self.some())
             case 4 | 5 | 6:

@@ -7,8 +7,10 @@ A `Round` is a batch of requests that is sent to several servers at once. On a R
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple, TypeVar
 
+from .beat import NodeBeat
 from .record import Record, RecordKey, WriteStamp
 
 T = TypeVar("T")
@@ -197,6 +199,17 @@ class ProbeReply(NamedTuple):
     # The Redis server's eviction policy, such as "allkeys-lru". Empty if it never evicts keys, or if the client
     # did not ask for the policy.
     evicts: str = ""
+    # The run ID of a server that reports `SYNCED` in `run_id`. It is empty for other servers, and for files.
+    process: str = ""
+    # The beats that the node keeps, by the name of their node: its own, and copies of some others.
+    beats: Mapping[str, NodeBeat] = MappingProxyType({})
+
+
+class KeepBeats(NamedTuple):
+    """A request to store beats, by the name of their node. None replaces a later one. The reply is True."""
+
+    origin: RequestOrigin
+    beats: Mapping[str, NodeBeat]
 
 
 class JoinStore(NamedTuple):
@@ -322,6 +335,7 @@ NodeRequest = (
     | EndTurn
     | StoreHints
     | ProbeNode
+    | KeepBeats
     | JoinStore
     | ChangeState
     | ScanRecords

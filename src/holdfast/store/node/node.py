@@ -14,6 +14,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
+from ..data import beat as beats
 from ..data import marker as markers
 from ..data import record as records
 from ..data.marker import SYNCED, NodeMarker
@@ -41,6 +42,7 @@ from ..data.requests import (
     EndTurn,
     FenceReply,
     JoinStore,
+    KeepBeats,
     NodeRefusal,
     NodeRequest,
     ProbeNode,
@@ -62,11 +64,12 @@ from ..data.requests import (
     WriteReply,
 )
 
-RECORDS, ITSELF, TURNS, HINTS = "records", "node", "turns", "hints:"
+RECORDS, ITSELF, BEATS, TURNS, HINTS = "records", "node", "beats", "turns", "hints:"
 """The namespaces in a store server's local storage:
 
 - `RECORDS`: the users' keys and values.
 - `ITSELF`: the server's own status.
+- `BEATS`: its own `NodeBeat`, and copies of those of other nodes.
 - `TURNS`: the queues of clients that are waiting to update a key.
 - `HINTS`, followed by another server's name: writes that the other server missed, held here for later delivery.
 """
@@ -120,6 +123,8 @@ class StoreNode:
     def __init__(self, storage: KeyValues, now_ms: Callable[[], int], run_id: str = SYNCED) -> None:
         # The ID of the server process. A change of ID reveals a restart that may have lost data.
         self.run_id = run_id
+        self.process = ""
+        """What a probe reports as `ProbeReply.process`."""
         # The local database, such as a SQLite file, in which this replica keeps its data. This class starts no
         # transactions, so callers must wrap each request in one.
         self._storage = storage
@@ -227,7 +232,20 @@ class StoreNode:
 
     def _probe(self, request: ProbeNode) -> ProbeReply:
         hinted = sorted(space.removeprefix(HINTS) for space in self._storage.spaces() if space.startswith(HINTS))
-        return ProbeReply(self._storage.get(ITSELF, _MARKER), hinted, self._now_ms(), self.run_id)
+        _, rows = self._storage.scan(BEATS, 0, self._storage.count(BEATS) + 1)
+        kept = {node.decode(): beats.unpack(data) for node, data in rows}
+        marker = self._storage.get(ITSELF, _MARKER)
+        return ProbeReply(marker, hinted, self._now_ms(), self.run_id, process=self.process, beats=kept)
+
+    def _keep_beats(self, request: KeepBeats) -> bool | NodeRefusal:
+        marker = self._admit(request.origin)
+        if isinstance(marker, NodeRefusal):
+            return marker
+        for node, beat in request.beats.items():
+            data = self._storage.get(BEATS, node.encode())
+            if data is None or beats.unpack(data).at_ms <= beat.at_ms:
+                self._storage.put(BEATS, node.encode(), beat.pack(), 0)
+        return True
 
     def _join(self, request: JoinStore) -> bytes:
         data, compared_ms = self._storage.get(ITSELF, _MARKER), self._now_ms()
@@ -340,6 +358,7 @@ _HANDLERS: dict[type[NodeRequest], Callable[[StoreNode, Any], Any]] = {
     EndTurn: StoreNode._end_turn,  # pyright: ignore[reportPrivateUsage]
     StoreHints: StoreNode._store_hints,  # pyright: ignore[reportPrivateUsage]
     ProbeNode: StoreNode._probe,  # pyright: ignore[reportPrivateUsage]
+    KeepBeats: StoreNode._keep_beats,  # pyright: ignore[reportPrivateUsage]
     JoinStore: StoreNode._join,  # pyright: ignore[reportPrivateUsage]
     ChangeState: StoreNode._change_state,  # pyright: ignore[reportPrivateUsage]
     ScanRecords: StoreNode._scan_records,  # pyright: ignore[reportPrivateUsage]

@@ -9,6 +9,7 @@ from typing import Any
 
 from ...engines.redis.protocol import CHANNELS, ScriptCall, bulk, reply_or_error
 from ...engines.redis.scripts import Script
+from ..data import beat as beats
 from ..data import record as records
 from ..data.record import FENCED, HEAD_BYTES, KEPT, NEWER, WriteStamp, record_key, stored_key
 from ..data.requests import (
@@ -18,6 +19,7 @@ from ..data.requests import (
     EndTurn,
     FenceReply,
     JoinStore,
+    KeepBeats,
     NodeRefusal,
     NodeRequest,
     PackedRequest,
@@ -193,17 +195,31 @@ def _store_hints(prefix: bytes, request: StoreHints) -> PackedRequest:
 
 
 def _probe(prefix: bytes, request: ProbeNode) -> PackedRequest:
-    keys = (prefix + b"node", prefix + b"hinted", prefix + b"none")
+    keys = (prefix + b"node", prefix + b"hinted", prefix + b"none", prefix + b"beats")
     return _script_call(scripts.PROBE, keys, (prefix + b"hints:", b"%d" % request.settings), _parse_probe)
 
 
 def _parse_probe(reply: Any) -> ProbeReply:
-    marker, now_ms, run_id, refuses, up_s, evicts, *hinted = reply
+    marker, now_ms, run_id, refuses, up_s, evicts, process, kept, *hinted = reply
     nodes = sorted(node.decode() for node in hinted)
     up_ms = int(up_s) * 1000 if up_s else None
     return ProbeReply(
-        marker or None, nodes, int(now_ms), run_id.decode(), refuses.decode(errors="replace"), up_ms, evicts.decode()
+        marker or None,
+        nodes,
+        int(now_ms),
+        run_id.decode(),
+        refuses.decode(errors="replace"),
+        up_ms,
+        evicts.decode(),
+        process.decode(),
+        {node.decode(): beats.unpack(data) for node, data in zip(kept[::2], kept[1::2], strict=True)},
     )
+
+
+def _keep_beats(prefix: bytes, request: KeepBeats) -> PackedRequest:
+    args = [part for node, beat in request.beats.items() for part in (node.encode(), beat.pack())]
+    keys = (prefix + b"node", prefix + b"beats")
+    return _script_call(scripts.KEEP_BEATS, keys, (*_origin(request.origin), *args), bool)
 
 
 def _join(prefix: bytes, request: JoinStore) -> PackedRequest:
@@ -286,6 +302,7 @@ _PACKERS: dict[type[NodeRequest], Callable[[bytes, Any], PackedRequest]] = {
     EndTurn: _end_turn,
     StoreHints: _store_hints,
     ProbeNode: _probe,
+    KeepBeats: _keep_beats,
     JoinStore: _join,
     ChangeState: _change_state,
     ScanRecords: _scan_records,

@@ -6,6 +6,7 @@ All Redis keys of a store begin with ``holdfast:store:NAME:``, with colons in th
 prefix comes one of these:
 
 - ``node``: the server's status record (`NodeMarker`).
+- ``beats``: a Redis hash from the names of this node and of some others to their `NodeBeat`.
 - ``00ff:KEY``: the record of a user's key. Here 00ff is the key's partition number, in hex.
 - ``hints:NODE``: a Redis hash of writes that the server NODE missed, kept here for later delivery.
 - ``hinted``: the set of servers for which such writes are kept.
@@ -297,22 +298,25 @@ return kept
 # KEYS[1]: this server's metadata.
 # KEYS[2]: the names of those other servers.
 # KEYS[3]: a key that never exists, for a test write.
+# KEYS[4]: the beats.
 # ARGV[1]: the key prefix of the waiting writes.
 # ARGV[2]: '1' to ask for the eviction policy.
-# Reply: metadata, time, run ID, error of the test write, uptime in seconds, eviction policy, then the names in KEYS[2].
+# Reply: metadata, time, run ID, error of the test write, uptime in seconds, eviction policy, the real run ID of a server
+# that syncs, the beats, then the names in KEYS[2].
 PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''
-local marker, up = call('GET', KEYS[1]) or '', ''
-if marker == '' then
-  local info = redis.pcall('INFO', 'server')
-  up = type(info) == 'string' and string.match(info, 'uptime_in_seconds:(%d+)') or ''
-end
+local marker = call('GET', KEYS[1]) or ''
+local info = (marker == '' or run == 'synced') and redis.pcall('INFO', 'server')
+if type(info) ~= 'string' then info = '' end
+local up = marker == '' and string.match(info, 'uptime_in_seconds:(%d+)') or ''
+local process = run == 'synced' and string.match(info, 'run_id:(%w+)') or ''
 local memory = ARGV[2] == '1' and redis.pcall('INFO', 'memory') -- allowed also where CONFIG is not
 if type(memory) ~= 'string' then memory = '' end
 local limit, evicts = string.match(memory, '\nmaxmemory:(%d+)'), string.match(memory, 'maxmemory_policy:([%w-]+)')
 if limit == '0' or evicts == 'noeviction' then evicts = '' end
-local reply = {marker, string.format('%.0f', milliseconds()), run, refuses, up, evicts or ''}
+local reply = {marker, string.format('%.0f', milliseconds()), run, refuses, up, evicts or '', process,
+  call('HGETALL', KEYS[4])}
 for _, node in ipairs(call('SMEMBERS', KEYS[2])) do
   if call('EXISTS', ARGV[1] .. node) == 1 then
     reply[#reply + 1] = node
@@ -321,6 +325,17 @@ for _, node in ipairs(call('SMEMBERS', KEYS[2])) do
   end
 end
 return reply
+""")
+
+# KEYS: the marker, then the beats. ARGV: the store's ID, the epoch, then pairs of a node's name and its beat.
+KEEP_BEATS = _script(r"""
+local state, refusal = admit()
+if not state then return refusal end
+local function at_ms(beat) return tonumber(string.match(beat or '0', '^%d+')) end
+for i = 3, #ARGV - 1, 2 do
+  if at_ms(call('HGET', KEYS[2], ARGV[i])) <= at_ms(ARGV[i + 1]) then call('HSET', KEYS[2], ARGV[i], ARGV[i + 1]) end
+end
+return 1
 """)
 
 # This script makes the Redis server that runs it a member of a replicated store. It does so by writing the server's

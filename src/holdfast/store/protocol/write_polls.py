@@ -171,6 +171,8 @@ class WritePoll(QuorumPoll):
                 self.votes[index].sent(name)
             requests[name] = [WriteRecords(self._map.origin, [self.records[index] for index in indexes])]
         for name, indexes in away.items():
+            if indexes and name not in health.refusing:
+                health.missed_write(name)
             self._add_hints(requests, health, name, indexes)
         self._first = False
         return requests
