@@ -301,8 +301,8 @@ return kept
 # KEYS[4]: the beats.
 # ARGV[1]: the key prefix of the waiting writes.
 # ARGV[2]: '1' to ask for the eviction policy.
-# Reply: metadata, time, run ID, error of the test write, uptime in seconds, eviction policy, the real run ID of a server
-# that syncs, the beats, then the names in KEYS[2].
+# Reply: metadata, time, run ID, error of the test write, uptime in seconds, eviction policy, the real run ID of a
+# server that syncs, the beats, then the names in KEYS[2].
 PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''

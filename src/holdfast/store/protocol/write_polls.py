@@ -203,7 +203,8 @@ class WritePoll(QuorumPoll):
             others = self._map.spares(record[0].partition)
             # If no spare server can hold the write, a cache (not `strict`) lets another replica hold it. A cache has no
             # overlapping quorums, so it relies on held writes to show clients that `name` is stale.
-            if not self._map.strict:
+            # A strict store leaves only one write there, which shows the gap also after this client has ended.
+            if not self._map.strict or (not others and health.is_first_hint(name)):
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
             holder = next(able, None)

@@ -85,6 +85,7 @@ class NodeVitals:
         "deviation_s",
         "error",
         "failures",
+        "is_hinted",
         "is_on_trial",
         "mean_s",
         "missed_at",
@@ -107,6 +108,7 @@ class NodeVitals:
         # True while the circuit breaker is half-open: one request was let through to see
         # whether the server has recovered.
         self.is_on_trial = False
+        self.is_hinted = False
         self.detector = FailureDetector(PROBE_S)
         self.probed_at: float | None = None
         self.suspect_at = math.inf
@@ -186,7 +188,7 @@ class NodeHealth:
                 # Avoid reading from it for a while, to let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.failures = vitals.openings = 0
-            vitals.is_on_trial, vitals.error = False, None
+            vitals.is_on_trial, vitals.is_hinted, vitals.error = False, False, None
             self._down.pop(name, None)
 
     def probe_answered(self, name: str) -> None:
@@ -239,6 +241,14 @@ class NodeHealth:
         vitals = self._all.get(name)
         if vitals is not None:
             vitals.missed_at = self.now()
+
+    def is_first_hint(self, name: str) -> bool:
+        """Return True once in each outage of the node ``name``."""
+        vitals = self._all.get(name)
+        if vitals is None or not vitals.openings or vitals.is_hinted:
+            return False
+        vitals.is_hinted = True
+        return True
 
     def accepted_write(self, name: str) -> None:
         """Record that the server ``name`` accepts writes, and remove it from the set of servers that refuse them."""
