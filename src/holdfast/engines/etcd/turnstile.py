@@ -70,6 +70,7 @@ class TurnstileOperations:
                 if own is not None and own.token == queued.token:
                     own.renew(now())
                     if own.expired:
+                        state.unanswered.pop(name, None)
                         return ClaimStatus(State.TOMBSTONED)
                 adopted = yield from self._adopt(keys, queued, claim)
                 if adopted is not None:
@@ -278,7 +279,9 @@ class TurnstileOperations:
             operations = {name: operations for _, name, operations in reads}
             # The reads for claims that this client does not know have a transaction of their own. One for all could
             # pass etcd's limit of operations.
-            parts = [part for known in (True, False) if (part := [name for name in operations if name[1] != known])]
+            known = [(key, is_unknown) for key, is_unknown in operations if not is_unknown]
+            unknown = [(key, is_unknown) for key, is_unknown in operations if is_unknown]
+            parts = [part for part in (known, unknown) if part]
             replies = yield [
                 txn([], [each for name in part for each in operations[name]], reads=True) for part in parts
             ]
