@@ -12,6 +12,7 @@ waiters are woken roughly in order of arrival, but another client may get there 
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import zlib
 from collections import OrderedDict
@@ -130,11 +131,14 @@ class QuorumEngine:
 
     def _remember_token(self, claim_id: str, status: ClaimStatus) -> None:
         """Note the token of an admitted claim. If there are too many, forget the one that was confirmed longest ago."""
-        self._tokens.pop(claim_id, None)
-        if status.state is State.ADMITTED:
-            self._tokens[claim_id] = status.token
-            if len(self._tokens) > MOST_TOKENS:
-                self._tokens.popitem(last=False)
+        if status.state is not State.ADMITTED:
+            self._tokens.pop(claim_id, None)
+            return
+        self._tokens[claim_id] = status.token
+        with contextlib.suppress(KeyError):  # another thread may release the claim meanwhile
+            self._tokens.move_to_end(claim_id)
+        if len(self._tokens) > MOST_TOKENS:
+            self._tokens.popitem(last=False)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
         rest = bulk(claim_id) + (_YES if tombstone else _NO) + _TOMBSTONE_MS
