@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 import pytest
 from quorum_cells_model import KEYS, Node
 
-from holdfast.engines.quorum import cell_openings, cell_reads, cells
+from holdfast.engines.quorum import cell_openings, cell_reads, cell_scripts, cells
 from holdfast.engines.quorum.cell_copies import QuorumCell
 from holdfast.engines.quorum.nodes import NOT_ASKED, QuorumNodes
 from holdfast.engines.quorum.rounds import Operation, QuorumRound, at_once
@@ -299,6 +299,82 @@ def test_a_node_that_missed_the_opening_after_a_drop_takes_its_puts(written: Thr
     written.drop()
     version = written.open(NEXT, away=[0]).version
     assert written.put(NEXT, version, b"again", away=[1]).accepted
+
+
+def test_an_opening_that_is_tried_again_leaves_copies_that_agree() -> None:
+    three, choice = Three(), cell_openings.ChosenCopy()
+    three.open(FENCE)
+    three.put(FENCE, 1, b"one", away=[1])
+    first = three.opening(NEXT, choice)
+    first.step(away=[2])
+    first.step(away=[2])  # it has fetched the copy that node 1 lacks
+    with pytest.raises(OutcomeUnknown):
+        first.step(away=[1, 2])
+    assert three.opening(NEXT, choice).finish(away=[2]).accepted
+    assert three.read(away=[2]) == CellSnapshot(b"one", 3, 8, "next")
+
+
+@pytest.mark.parametrize("away", [[], [0]])
+def test_a_stale_put_does_not_bring_a_dropped_cell_back(written: Three, away: list[int]) -> None:
+    written.open(NEXT)
+    written.drop(away=[2])
+    assert not written.put(FENCE, 2, b"stale", away=away).accepted
+    assert written.read() == CellSnapshot()
+
+
+def test_a_tombstone_accepts_no_put_of_the_opening_that_it_ended(written: Three) -> None:
+    """A stale writer raises that opening's fence again if the drop lands while it finishes the opening."""
+    written.drop()
+    for node in written.nodes:
+        node.do(written.cell.call(cell_scripts.RAISE, FENCE))
+    assert not written.put(FENCE, 3, b"lost").accepted
+
+
+OLDER = Fence("lock:y", 3, "older", 1)
+
+
+def test_a_tombstone_does_not_outrank_a_later_cell_with_a_lower_token(written: Three) -> None:
+    written.drop()
+    with pytest.raises(OutcomeUnknown, match="acquire the lock anew"):
+        written.open(OLDER, away=[2])
+    opening = written.opening(OLDER)
+    for _ in range(3):  # the fence, the look at the tombstones, and their lowering
+        opening.step()
+    version = opening.finish(away=[2]).version
+    assert written.put(OLDER, version, b"new", away=[2]).accepted
+    assert written.read(away=[0]) == CellSnapshot(b"new", version + 1, 3, "older")
+
+
+def test_a_lower_token_opens_no_dropped_cell_while_one_tombstone_may_still_outrank_it(written: Three) -> None:
+    written.drop()
+    opening = written.opening(OLDER)
+    opening.step()
+    opening.step()
+    with pytest.raises(OutcomeUnknown):
+        opening.step(away=[2])
+    with pytest.raises(OutcomeUnknown):
+        written.open(OLDER._replace(opening=2), away=[2])
+
+
+def test_an_opening_with_a_lower_token_that_reached_one_node_blocks_no_other(written: Three) -> None:
+    written.drop()
+    opening = written.opening(OLDER)
+    for _ in range(4):
+        opening.step()
+    with pytest.raises(OutcomeUnknown):
+        opening.step(away=[0, 1])
+    again = written.opening(OLDER._replace(opening=2))
+    again.step(silent=[2])
+    assert again.finish().accepted
+
+
+def test_a_lower_token_does_not_uncover_the_copy_of_a_node_that_missed_the_drop(written: Three) -> None:
+    written.drop(away=[2])
+    with pytest.raises(OutcomeUnknown, match="drop"):
+        written.open(FENCE._replace(token=3))
+    assert written.read(away=[0]) == CellSnapshot()
+    written.drop()
+    assert written.open(FENCE._replace(token=3)).accepted
 
 
 # -- nodes that turn out to sit out

@@ -34,6 +34,7 @@ from .cell_copies import (
     too_few,
     voters,
 )
+from .cell_tombstones import has_ended, is_outranked, lower_tombstones
 from .rounds import (
     Operation,
     QuorumRound,
@@ -71,6 +72,9 @@ class ChosenCopy:
 def open_cell(cell: QuorumCell, fence: Fence, choice: ChosenCopy) -> Operation[CellReply]:
     """Make ``fence`` the only writer of the cell, and return its value. Pass the same ``choice`` for each retry."""
     replies = yield from _raise_fence(cell, fence)
+    if is_outranked(fence, copies_in(replies)):
+        yield from lower_tombstones(cell)
+        replies = yield from _raise_fence(cell, fence)
     copies = copies_in(replies)
     for copy in copies.values():
         if copy.outcome == _FOREIGN:
@@ -142,8 +146,8 @@ def _commit(cell: QuorumCell, fence: Fence, newest: Stamp, copies: Copies, choic
     version = b"%d" % _version_after(newest, fence)
     bodies = everywhere(cell.size, cell.call(scripts.COMMIT, fence, *newest.encode(), newest.op, version))
     if choice.content is not None:
-        restore = cell.call(scripts.RESTORE, fence, version, *choice.content.encode(op=newest.is_by(fence)))
-        bodies.update(dict.fromkeys(lacks, restore))
+        content = choice.content.encode(op=choice.content.copy.stamp.is_by(fence))
+        bodies.update(dict.fromkeys(lacks, cell.call(scripts.RESTORE, fence, version, *content)))
     replies = yield QuorumRound(bodies, acks_are_decided)
     if count_acks(replies) >= majority(cell.size):
         return
@@ -195,6 +199,8 @@ def refuse(cell: QuorumCell, fence: Fence, copies: Copies, *, unsure: bool) -> O
     if len(taken) >= majority(cell.size):
         return refusal(newest_of(taken), unsure)
     assert later is not None
+    if has_ended(later, newest := newest_of(copies)):
+        return refusal(newest, unsure)
     why = "it is interrupted, or still under way"
     try:
         if (opened := (yield from _finish(cell, later))) is not None:
@@ -221,6 +227,8 @@ def _finish(cell: QuorumCell, fence: Fence) -> Operation[CellCopy | None]:
     if not raised:
         return None
     copy = newest_of(raised)
+    if has_ended(fence, copy):
+        return copy
     has = nodes_with(raised, copy.stamp)
     if copy.stamp.is_by(fence):
         return copy if len(has) >= needed or (yield from cell_copies.write_back(cell, has, copy.stamp)) else None

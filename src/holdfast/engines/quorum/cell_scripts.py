@@ -198,6 +198,7 @@ if not same then
   return describe(3)
 end
 if at ~= token or within ~= opening then return describe(3) end
+if dropped then return describe(0) end
 if op == ARGV[6] then return {1, version, applied} end
 if version ~= ARGV[5] then return describe(3) end
 version = call('HINCRBY', meta, 'version', 1)
@@ -251,5 +252,13 @@ end
 call('DEL', meta, entries)
 call('HSET', meta, 'dropped', 1, 'at', at, 'in', within, 'version', string.format('%.0f', tonumber(version) + 1))
 call('PEXPIRE', meta, 86400000)
+return 1
+""")
+
+# This script gives a tombstone the lowest stamp, `cell_tombstones.LOWERED`, and returns 1. It returns 0 if the copy is
+# not the one that the caller saw. The arguments are that copy's token, registration number and version.
+LOWER = _script(r"""
+if at ~= ARGV[1] or within ~= ARGV[2] or version ~= ARGV[3] then return 0 end
+if dropped then call('HSET', meta, 'at', 0, 'in', 1) end
 return 1
 """)
