@@ -44,6 +44,7 @@ class Nodes:
         self.boxes: dict[str, MemoryKeyValues] = {}
         self.runs: dict[str, int] = {}
         self.started_s: dict[str, float] = {}
+        self.synced: set[str] = set()
         self.down: set[str] = set()
         self.refusing: set[str] = set()
         self.evicting: dict[str, str] = {}
@@ -71,7 +72,11 @@ class Nodes:
         self.runs[name] += 1
 
     def node_at(self, name: str) -> StoreNode:
-        return StoreNode(self.boxes[name], self.now_ms, run_id=str(self.runs[name]))
+        if name not in self.synced:
+            return StoreNode(self.boxes[name], self.now_ms, run_id=str(self.runs[name]))
+        node = StoreNode(self.boxes[name], self.now_ms)
+        node.process = str(self.runs[name])
+        return node
 
     def do(self, name: str, order: NodeRequest) -> Any:
         self.before(name, order)

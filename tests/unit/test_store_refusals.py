@@ -116,7 +116,7 @@ def test_a_node_that_refuses_is_read_last() -> None:
     assert health.quickest("abc")[-1] == "a"
     health.accepted_write("a")
     assert health.all_well
-    assert health.refused_s("a") == 0.0
+    assert health.missed_s("a") == 0.0
     health.refused_write("stranger")
     health.refused_write("b")
     health.update("ac")

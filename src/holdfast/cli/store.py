@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from ..clock import monotonic
+from ..engines import read_url
 from ..errors import Misuse
 from ..store.client.admin import NodeStatus, PlannedChange, StoreAdmin, StoreStatus
 from ..store.data.map import PARTITIONS, StoreMap
@@ -41,6 +42,7 @@ change while the store is in use.
   holdfast store keys sessions user:                        # also count, export
   holdfast store import sessions redis://old                # copy the strings of a Redis server
   holdfast store wait sessions                              # until the next node may be restarted
+  holdfast store restored sessions r1:6379                  # a node was put back from a snapshot
   holdfast store set-url sessions r1:6379=redis://new-r1    # a node's server got another address or password
   holdfast store status store --node redis://r1 --node redis://r2 --node redis://r3    # a store without an engine
 """
@@ -196,10 +198,10 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
 @engine_options
 def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float | None) -> None:
     """Wait until it is safe to stop one node of the store, no matter which. That is the case when all nodes
-    answer and have all their data.
+    answer and have all their data. To be sure of that, the command compares all nodes, and copies what one lacks.
 
     In a rolling restart, run this command before you restart the next node. If --timeout expires
-    first, the exit code is 1.
+    first, the exit code is 1; a comparison that is under way is finished before that.
     """
 
     def tell(unready: Mapping[str, str]) -> None:
@@ -210,6 +212,31 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
         say(f"the store {name} is not ready to tolerate the loss of a node: do not stop any of its nodes yet")
         sys.exit(1)
     say(f"the store {name} is ready: it can now tolerate the loss of any single node")
+
+
+@command.command("restored", short_help="Declare that a node was put back from a snapshot, before it serves.")
+@click.argument("name")
+@click.argument("node")
+@click.option(
+    "--at",
+    "url",
+    metavar="URL",
+    help="Where the node's server runs for now, out of the programs' reach. Also file:PATH or env:NAME.",
+)
+@static_nodes
+@engine_options
+def restored(client: Client | None, name: str, map: StoreMap | None, node: str, url: str | None) -> None:
+    """Declare that NODE was put back from a disk snapshot or a backup, and so lacks writes that it has acknowledged.
+
+    Start its server where no program reaches it, such as on another port, and run this command with --at. Then start it
+    at its own address. Its answers do not count until the other nodes have filled it.
+    """
+    admin = StoreAdmin(client, name, map=map)
+    admin.mark_restored(node, None if url is None else read_url(url))
+    say(
+        f"the answers of {node} do not count until it is filled: let it serve at its own address, and run "
+        f"{admin.map.command('wait')}"
+    )
 
 
 @command.command("set-url", short_help="Update the URLs of a store's nodes, after a change of address or password.")

@@ -24,10 +24,11 @@ from ..maintenance.eviction import eviction_trouble
 from ..maintenance.maintainer import StoreMaintainer
 from ..maintenance.map_cell import BEGUN, ChangeProgress, MapCell
 from ..maintenance.mover import DataMover
-from ..maintenance.node_states import accept_loss
+from ..maintenance.node_states import accept_loss, distrust
+from ..maintenance.readiness import Readiness
 from ..maintenance.status import NodeStatus as NodeStatus
 from ..maintenance.status import StoreStatus as StoreStatus
-from ..maintenance.status import status_of, unready_nodes
+from ..maintenance.status import status_of
 from ..transport.node_health import PROBE_S
 from .adoption import adopted_map
 from .node_urls import adopt_servers, check_servers
@@ -225,6 +226,21 @@ class StoreAdmin:
 
     # The following methods monitor and repair the servers of the key-value store.
 
+    @hide_variables
+    def mark_restored(self, node: str, url: str | None = None) -> None:
+        """Declare that ``node`` was put back from a snapshot or backup. It then has no vote until it has been filled.
+
+        Call this before programs can reach the server. ``url`` is where it runs meanwhile, if not at its own URL.
+        Raise `Unavailable` if it does not answer, and `Misuse` if it does not have this node's data.
+        """
+        map = self.map
+        if node not in map.servers:
+            raise Misuse(f"the store {map.name!r} has no node {node!r}; its nodes are {', '.join(map.servers)}")
+        server = map.servers[node] if url is None else servers_of({node: url})[node]
+        with self._connect(map, checks=False) as access:
+            access.add_servers({node: server})
+            drive(distrust(access, map, node))
+
     def wait(
         self, timeout_s: float | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
     ) -> bool:
@@ -232,6 +248,7 @@ class StoreAdmin:
         ``timeout_s`` seconds pass first.
 
         Call this between the steps of a rolling restart. Once it returns True, any one server can safely be stopped.
+        It compares all nodes at least once, and finishes a comparison that is under way when the time is over.
 
         While any server is not ready, ``told`` is called with ``{server name: reason}``, at the
         start and after each change.
@@ -243,10 +260,9 @@ class StoreAdmin:
         until = math.inf if timeout_s is None else monotonic() + timeout_s
         before: dict[str, str] = {}
         with self._connect(self.map) as access:
-            maintainer = StoreMaintainer(access, founds=False)
+            readiness = Readiness(access)
             while True:
-                drive(maintainer.round())
-                unready = unready_nodes(maintainer, access.map)
+                unready = drive(readiness.advance())
                 if not unready:
                     return True
                 if told is not None and kinds(unready) != kinds(before):

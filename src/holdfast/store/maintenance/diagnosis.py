@@ -17,7 +17,7 @@ while copying data to that server. This tells other clients that the copy is und
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from ..data.map import StoreMap
@@ -34,6 +34,7 @@ from ..data.marker import (
 )
 from ..data.record import GRACE_MS
 from ..data.requests import ProbeReply
+from .beats import put_back, was_restarted
 from .eviction import eviction_trouble
 from .founding import NO_HISTORY, NodeHistory, begins_as, served_before, taken_for_new, young_ms
 
@@ -79,6 +80,8 @@ AGED = "age"
 """A maintenance step: take a server out of service, because it has gone too long without a repair. Its data must be
 discarded, since it may include keys that were deleted meanwhile.
 """
+PUT_BACK = "put back"
+"""A maintenance step: take a node out of service until it is filled, because it was put back from a snapshot."""
 CLEAR = "clear"
 """A maintenance step: delete a server's outdated data, before fresh data is copied to it from the other replicas."""
 FILL = "fill"
@@ -195,8 +198,11 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
+    needs += [NodeNeed(PUT_BACK, name, markers.pop(name).incarnation) for name in put_back(replies, markers)]
     ages = {name: max(0, replies[name].now_ms - marker.compared_ms) for name, marker in markers.items()}
-    aged = [name for name in markers if counts(markers[name]) and _too_old(map, name, ages[name], ages, markers)]
+    # An empty node may hold old records too, such as those of a snapshot.
+    judged = [name for name, marker in markers.items() if counts(marker) or marker.began_as == RETURNED]
+    aged = [name for name in judged if _too_old(map, name, ages[name], ages, markers)]
     needs += [NodeNeed(AGED, name, markers.pop(name).incarnation) for name in aged]
     for name, marker in restarted.items():
         old = _too_old(map, name, replies[name].now_ms - marker.compared_ms, ages, markers)
@@ -220,7 +226,7 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Yield a repair task for each replica that believes it is up to date, but has missed a write.
+    """Yield a repair task for each replica that believes it is up to date, but has missed a write or was restarted.
 
     The arguments describe each replica: its health check (``replies``), its stored status (``markers``), the
     milliseconds since it was last in sync (``ages``), and its earlier failed writes (``history``).
@@ -228,7 +234,7 @@ def _missed_writes(
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
         refuses = replies[name].refuses
-        missed_ms = 0.0 if refuses else history.missed_ms.get(name, math.inf)
+        missed_ms = 0.0 if refuses or was_restarted(name, replies[name]) else history.missed_ms.get(name, math.inf)
         marker_writable = not refuses or (others_accept and OUT_OF_MEMORY in refuses)
         if marker.state == SERVING and missed_ms <= ages[name] and marker_writable:
             yield NodeNeed(MISSED, name, marker.incarnation)
@@ -272,6 +278,19 @@ def counts(marker: NodeMarker | None) -> bool:
     A replica that is new or has lost its data does not count until the data has been copied to it.
     """
     return marker is not None and marker.state != EMPTY
+
+
+def same_incarnations(names: Iterable[str], before: Mapping[str, NodeMarker], after: Mapping[str, NodeMarker]) -> bool:
+    """Return whether each of the servers ``names`` has kept its data between two checks.
+
+    A server's incarnation is an id that changes whenever it loses its data.
+    """
+    # `before` and `after` come from an earlier and a later health check. Each maps a server's name to
+    # the status that it reported.
+    return all(
+        name in before and name in after and before[name].incarnation == after[name].incarnation and counts(after[name])
+        for name in names
+    )
 
 
 # The following functions choose which replicas to copy from, when a server needs data that it does not have. Any one

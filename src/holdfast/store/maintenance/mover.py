@@ -27,9 +27,8 @@ from ..data.map import Servers, StoreMap
 from ..data.marker import NEW, RETURNED, SERVING, NodeMarker, belongs_elsewhere, new_incarnation, unpack
 from ..data.requests import ChangeState, JoinStore, Operation, WriteRecords, WriteReply
 from .access import EFFORT, RepairCounts, StoreAccess, all_pages, check_effort, random_id
-from .diagnosis import complete, counts, diagnose
+from .diagnosis import complete, counts, diagnose, same_incarnations
 from .eviction import eviction_trouble
-from .maintainer import same_incarnations
 from .map_cell import ChangeProgress
 from .probing import probe
 from .repair import CopyJob, CopyPage, copy_page, drop_page

@@ -15,9 +15,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from ...errors import Misuse, Unavailable
 from ..data.map import StoreMap
-from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, NodeMarker, new_incarnation
-from ..data.requests import ChangeState, JoinStore
+from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, NodeMarker, new_incarnation, unpack
+from ..data.requests import ChangeState, JoinStore, ProbeNode, ProbeReply
 from .access import StoreAccess, random_id
 from .diagnosis import diagnose
 from .probing import probe
@@ -75,6 +76,21 @@ async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation
     """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
+
+
+async def distrust(access: StoreAccess, map: StoreMap, name: str) -> None:
+    """Take the vote from a node that was put back from a snapshot, until it has been filled. It keeps its records."""
+    reply: ProbeReply = await access.execute(send(name, ProbeNode(map.origin, settings=False)))
+    marker = unpack(reply.marker) if reply.marker else None
+    if marker is None or marker.store != map.store or not marker.belongs_to(name):
+        raise Misuse(
+            f"nothing was changed, since this server does not have the data of the node {name} of the store "
+            f"{map.name!r}: check the node's name and the URL. A server without data needs no mark"
+        )
+    if marker.run_id != reply.run_id:
+        await join(access, map, name, RETURNED)
+    elif not await begin_again(access, map, name, marker.incarnation, RETURNED):
+        raise Unavailable(f"another client changed the state of the node {name} at the same time: try again")
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable
@@ -11,7 +11,7 @@ from ..data.map import StoreMap
 from ..data.marker import NodeMarker
 from ..data.requests import Operation, ProbeNode, ProbeReply
 from ..transport.node_health import NodeHealth
-from .diagnosis import AGED, Diagnosis, counts
+from .diagnosis import AGED, PUT_BACK, Diagnosis, counts
 from .founding import LATELY_S, NodeHistory
 from .sending import send_all
 
@@ -28,11 +28,13 @@ def probe(map: StoreMap) -> Operation[dict[str, ProbeReply]]:
     return replies
 
 
-def probe_all(map: StoreMap, *, settings: bool = True) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
-    """Ask all servers of the store for their state. Return the replies and the errors by server."""
+def probe_all(
+    map: StoreMap, *, settings: bool = True, only: Sequence[str] = ()
+) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
+    """Ask all servers of the store, or ``only`` these, for their state. Return the replies and the errors by server."""
     # A node whose connection broke is asked a second time. `settings` says whether to ask each server for
     # its eviction policy as well.
-    requests = {name: [ProbeNode(map.origin, settings)] for name in map.servers}
+    requests = {name: [ProbeNode(map.origin, settings)] for name in only or map.servers}
     answers: dict[str, Any] = yield from send_all(requests, PROBE_WITHIN_S)
     broken = {name: requests[name] for name, answer in answers.items() if isinstance(answer, OutcomeUnknown)}
     answers.update((yield from send_all(broken, PROBE_WITHIN_S)))
@@ -56,6 +58,8 @@ def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
                 f"node {need.node} was out of touch for too long, so its data is too old to use; it will be "
                 "refilled from the other nodes automatically"
             )
+        elif need.what == PUT_BACK:
+            found[need.node] = Unavailable(f"node {need.node} was put back from a snapshot, and has to be filled first")
     return found
 
 
@@ -75,6 +79,7 @@ class ProbeMemory:
         # For each node: which ID it had when it was last seen with its data intact, and when that was. A node gets a
         # new ID whenever it loses its data.
         self._served: dict[str, tuple[str, float]] = {}
+        self._emptied: dict[str, tuple[str, float]] = {}  # likewise, but when it was first seen empty
         self._policies: dict[str, str] = {}
         self._settings_at = -math.inf
 
@@ -98,6 +103,9 @@ class ProbeMemory:
         ``markers`` has the IDs and states that the replicas reported at the time ``now``.
         """
         self._served.update({name: (marker.incarnation, now) for name, marker in markers.items() if counts(marker)})
+        for name, marker in markers.items():
+            if not counts(marker) and self._emptied.get(name, ("",))[0] != marker.incarnation:
+                self._emptied[name] = marker.incarnation, now
 
     @property
     def incarnations(self) -> dict[str, str]:
@@ -110,7 +118,9 @@ class ProbeMemory:
         server last missed a write. ``map`` is the store's list of servers.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # Choose which failed writes mark a replica as needing repair. With overlapping quorums (`strict`), only refused
-        # writes do. Otherwise unanswered writes do too, because a read may then rely on a single stale replica.
-        missed_s = self._health.refused_s if map.strict else self._health.missed_s
-        return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})
+        missed_ms = {name: self._health.missed_s(name) * 1000 for name in map.servers}
+        for name, (_, at) in self._emptied.items():
+            # In a strict store, filling a node also gives it the writes that it missed before it was found empty.
+            if map.strict and missed_ms.get(name, 0) > (now - at) * 1000:
+                del missed_ms[name]
+        return NodeHistory(self.incarnations, lately, missed_ms)

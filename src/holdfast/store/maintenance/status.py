@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from ..data.map import Server, StoreMap
-from ..data.marker import EMPTY, SERVING, SYNCED
-from .diagnosis import to_fill
+from ..data.marker import BEHIND, EMPTY, SERVING, SYNCED
+from .diagnosis import MISSED, to_fill
 from .eviction import eviction_trouble
-from .maintainer import StoreMaintainer
 from .map_cell import ChangeProgress
+from .survey import NodeSurvey
 
 UNMARKED = "lost its memory, or is new"
 """The text that the status report shows for a server that answers, but is not a member of the store yet. The server is
@@ -23,7 +23,7 @@ either new, or has lost data and not rejoined.
 class NodeStatus(NamedTuple):
     """The status of one node (server) of a replicated key-value store.
 
-    - ``state``: "serving", "behind" (it missed writes), "empty" (it lost its data), or a text that says
+    - ``state``: "serving", "behind" (it may have missed writes), "empty" (it lost its data), or a text that says
       why the state is unknown.
     - ``age_s``: the seconds since this node was last known to have all its data. A comparison with the
       other nodes establishes that.
@@ -103,34 +103,33 @@ class StoreStatus(NamedTuple):
         }
 
 
-def status_of(maintainer: StoreMaintainer, map: StoreMap, progress: ChangeProgress | None) -> StoreStatus:
-    """Build the status report of a replicated key-value store. ``maintainer`` is its background worker, and supplies
-    the results of the latest health check.
+def status_of(survey: NodeSurvey, map: StoreMap, progress: ChangeProgress | None) -> StoreStatus:
+    """Build the status report of a replicated key-value store. ``survey`` has the latest probe.
 
     While data is moving to new servers, ``progress`` says how much has moved.
     """
-    markers = maintainer.diagnosis.markers
+    markers = survey.diagnosis.markers
     empty = [name for name, marker in markers.items() if marker.state == EMPTY]
     lost = tuple(name for name in empty if map.strict and to_fill(map, name, markers) is None)
-    nodes = [_node_status(maintainer, map, name, server) for name, server in map.servers.items()]
+    nodes = [_node_status(survey, map, name, server) for name, server in map.servers.items()]
     return StoreStatus(map, nodes, progress, lost)
 
 
-def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
+def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
     """Return the store's servers that are down, refuse writes or lack data, each with the reason.
 
-    This is for rolling restarts. It is safe to stop the next server only when the result is empty.
+    This is for rolling restarts. An empty result is needed before the next server is stopped, but it is not enough:
+    only a comparison finds the missed writes that nobody has reported.
     """
-    # No servers are contacted here. `maintainer` must already have run a health check, and its saved results are used.
-    diagnosis, replies = maintainer.diagnosis, maintainer.replies
-    missed = {node for reply in replies.values() for node in reply.hinted}
+    # No servers are contacted here. `survey` must already have run a health check, and its saved results are used.
+    diagnosis, replies = survey.diagnosis, survey.replies
     found: dict[str, str] = {}
     for name, server in map.servers.items():
         reply, marker = replies.get(name), diagnosis.markers.get(name)
         if server.weight == 0 and not map.moving:
             continue  # a node with weight 0 stores no data, so its state does not matter
         if reply is None:
-            found[name] = f"does not answer: {str(maintainer.silent.get(name, '')).removeprefix(f'node {name}: ')}"
+            found[name] = f"does not answer: {str(survey.silent.get(name, '')).removeprefix(f'node {name}: ')}"
         elif name in diagnosis.unusable:
             found[name] = diagnosis.unusable[name]
         elif reply.refuses:
@@ -140,9 +139,17 @@ def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
         elif marker.state == EMPTY:
             fillable = to_fill(map, name, diagnosis.markers) is not None
             found[name] = "is getting its data back from the other nodes" if fillable else _lost(map)
-        elif marker.state != SERVING or name in missed:
+        elif _state(survey, name) != SERVING:
             found[name] = "gets the writes that it missed"
     return found
+
+
+def _state(survey: NodeSurvey, name: str) -> str:
+    """Return the state of a node that has a marker. The marker may not show yet that the node has missed writes."""
+    state = survey.diagnosis.markers[name].state
+    missed = any((need.what, need.node) == (MISSED, name) for need in survey.diagnosis.needs)
+    hinted = any(name in survey.replies[holder].hinted for holder in survey.diagnosis.markers)
+    return BEHIND if state == SERVING and (missed or hinted) else state
 
 
 def _lost(map: StoreMap) -> str:
@@ -153,11 +160,11 @@ def _lost(map: StoreMap) -> str:
     )
 
 
-def _node_status(maintainer: StoreMaintainer, map: StoreMap, name: str, server: Server) -> NodeStatus:
-    diagnosis = maintainer.diagnosis
-    reply, marker = maintainer.replies.get(name), diagnosis.markers.get(name)
+def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -> NodeStatus:
+    diagnosis = survey.diagnosis
+    reply, marker = survey.replies.get(name), diagnosis.markers.get(name)
     if reply is None:
-        trouble = str(maintainer.silent.get(name, "")).removeprefix(f"node {name}: ")
+        trouble = str(survey.silent.get(name, "")).removeprefix(f"node {name}: ")
         return NodeStatus(name, server.url, server.weight, server.zone, "does not answer", trouble=trouble)
     refuses = f"takes no writes: {reply.refuses}" if reply.refuses else ""
     status = NodeStatus(
@@ -173,4 +180,4 @@ def _node_status(maintainer: StoreMaintainer, map: StoreMap, name: str, server: 
     if marker is None:
         return status
     age_s, hinted = diagnosis.ages[name] / 1000, tuple(reply.hinted)
-    return status._replace(state=marker.state, epoch=marker.epoch, age_s=age_s, hinted=hinted)
+    return status._replace(state=_state(survey, name), epoch=marker.epoch, age_s=age_s, hinted=hinted)

@@ -91,7 +91,6 @@ class NodeVitals:
         "missed_at",
         "openings",
         "probed_at",
-        "refused_at",
         "suspect_at",
         "try_again_at",
     )
@@ -113,7 +112,7 @@ class NodeVitals:
         self.probed_at: float | None = None
         self.suspect_at = math.inf
         self.aside_until = -math.inf
-        self.missed_at = self.refused_at = -math.inf
+        self.missed_at = -math.inf
 
 
 class NodeHealth:
@@ -232,7 +231,7 @@ class NodeHealth:
         """Record that a server refuses writes."""
         vitals = self._all.get(name)
         if vitals is not None:
-            vitals.refused_at = self.now()
+            vitals.missed_at = self.now()
             if name not in self.refusing:
                 self.refusing |= {name}
 
@@ -295,15 +294,10 @@ class NodeHealth:
         set_aside = vitals is not None and self.now() < vitals.aside_until
         return not set_aside and name not in self.refusing and name not in self.barred
 
-    def refused_s(self, name: str) -> float:
-        """Return how many seconds ago the server ``name`` last refused a write, or infinity if it never has."""
-        vitals = self._all.get(name)
-        return math.inf if vitals is None else self.now() - vitals.refused_at
-
     def missed_s(self, name: str) -> float:
         """Return how many seconds ago a server last missed or refused a write (infinity for never)."""
         vitals = self._all.get(name)
-        return math.inf if vitals is None else self.now() - max(vitals.refused_at, vitals.missed_at)
+        return math.inf if vitals is None else self.now() - vitals.missed_at
 
     def trouble(self, name: str) -> Exception | None:
         """Return the last error of a server, or None if it has answered since."""

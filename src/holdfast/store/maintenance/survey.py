@@ -1,0 +1,108 @@
+"""`NodeSurvey`: what one client knows about the nodes of a store from its probes, and what they need."""
+
+from __future__ import annotations
+
+from ...messages import get_logger
+from ..data.marker import NEW, unpack
+from ..data.requests import ProbeReply
+from ..transport.node_health import PROBE_S
+from .access import StoreAccess
+from .beats import put_back
+from .diagnosis import DELIVER, FOUND, JOIN, MISSED, Diagnosis, diagnose
+from .eviction import eviction_trouble
+from .probing import ProbeMemory, barred, probe_all
+
+log = get_logger("holdfast.store")
+
+FOUNDING = ((JOIN, NEW), (FOUND, ""))
+"""The maintenance steps that turn new servers into a store."""
+
+
+class NodeSurvey:
+    """The results of a client's probes. It passes them on to the client's `NodeHealth`, and changes no node."""
+
+    def __init__(self, access: StoreAccess, *, founds: bool) -> None:
+        self._access, self._may_create_store = access, founds
+        self.closing = self._runs = False
+        self.diagnosis = Diagnosis([], {}, {}, {})
+        """The result of the last check of all nodes."""
+        self.replies: dict[str, ProbeReply] = {}
+        """Each server's reply to the latest health check, by server name."""
+        self.silent: dict[str, Exception] = {}
+        """The servers that did not answer the latest health check, each with its error."""
+        self.probed_at = 0.0
+        self._memory = ProbeMemory(access.health)
+        self._warnings: dict[str, str] = {}  # the last warning logged about each node or topic, to avoid repeats
+
+    @property
+    def writable(self) -> list[str]:
+        """The nodes of the store that answered the last probe, and accept writes."""
+        return [name for name in self.diagnosis.markers if not self.replies[name].refuses]
+
+    async def probe(self) -> None:
+        """Run a health check on all servers of the replicated store. Work out which tasks are needed, such as
+        restoring a server's lost data.
+        """
+        access, health = self._access, self._access.health
+        asked_at = access.now()
+        settings = self._memory.wants_settings(asked_at)
+        replies, self.silent = await access.execute(probe_all(access.map, settings=settings))
+        took_s = access.now() - asked_at
+        replies = self._memory.with_policies(replies, asked_at, asked=settings)
+        access.learn_time({name: reply.now_ms for name, reply in replies.items()}, took_s)
+        self.replies = replies = await self._confirmed(replies)
+        for name, reply in replies.items():
+            if reply.refuses:
+                health.refused_write(name)
+        self.probed_at = now = access.now()
+        diagnosis = diagnose(access.map, replies, self._memory.history(access.map, now))
+        if not self._may_create_store and access.map.is_static:
+            needs = [need for need in diagnosis.needs if (need.what, need.detail) not in FOUNDING]
+            diagnosis = diagnosis._replace(needs=needs)
+        self.diagnosis = diagnosis
+        self._memory.remember(diagnosis.markers, asked_at)
+        if self._runs:
+            health.barred = barred(diagnosis)
+            if access.map.is_static and access.map.strict:
+                health.incarnations = self._memory.incarnations
+        for name in diagnosis.markers:
+            health.probe_answered(name)
+        for need in diagnosis.needs:
+            if need.what in (DELIVER, MISSED):
+                # This server has missed writes, so avoid reading from it for a while. Each health check extends that
+                # time until the server has caught up. Three check intervals leave room for a late check.
+                health.set_aside(need.node, 3 * PROBE_S)
+        for name in health.refusing.intersection(replies):
+            if not replies[name].refuses:
+                health.accepted_write(name)
+        for name, why in diagnosis.unusable.items():
+            self.warn(name, f"node {name} {why}")
+        for name in diagnosis.markers:
+            if why := eviction_trouble(replies[name], strict=access.map.strict):
+                # The Redis server `name` may silently evict keys when its memory is full, so move it to the
+                # back of the order for reads.
+                health.set_aside(name, 3 * PROBE_S)
+                # Warn about key eviction, except in admin tools, which print a warning of their own. Only those tools
+                # have `_may_create_store` set to False.
+                if self._may_create_store:
+                    self.warn(f"{name} evicts", f"node {name} {why}")
+
+    async def _confirmed(self, replies: dict[str, ProbeReply]) -> dict[str, ProbeReply]:
+        """Read the beats of nodes that seem to be put back once more, now that their copies have been read."""
+        map = self._access.map
+        markers = {name: unpack(reply.marker) for name, reply in replies.items() if reply.marker}
+        suspects = put_back(replies, markers)
+        if not suspects:
+            return replies
+        again, silent = await self._access.execute(probe_all(map, settings=False, only=suspects))
+        self.silent |= silent
+        for name, reply in again.items():
+            if name in reply.beats:
+                replies[name] = replies[name]._replace(beats={**replies[name].beats, name: reply.beats[name]})
+        return {name: reply for name, reply in replies.items() if name not in silent}
+
+    def warn(self, name: str, what: str) -> None:
+        """Log a warning about a server, unless it equals the last one."""
+        if self._warnings.get(name) != what:
+            self._warnings[name] = what
+            log.warning("store %s needs attention: %s", self._access.map.name, what)
