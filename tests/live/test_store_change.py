@@ -78,9 +78,9 @@ def some(nodes: QuorumServers, *numbers: int) -> dict[str, str]:
 
 
 def has(nodes: QuorumServers, number: int) -> int:
-    """How many keys that server has, its marker not counted."""
-    reply = nodes.servers[number].command("DBSIZE")
-    return int(reply[1:]) - 1
+    """Return how many records that server has."""
+    reply = nodes.servers[number].command("EVAL", "return #redis.call('KEYS', 'holdfast:store:*:0???:*')", "0")
+    return int(reply[1:])
 
 
 class Writer(threading.Thread):

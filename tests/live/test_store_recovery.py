@@ -79,8 +79,8 @@ def restarted(server: RedisServer) -> None:
 
 
 def has(server: RedisServer) -> int:
-    """Keys, the marker not counted."""
-    return int(server.command("DBSIZE")[1:]) - 1
+    """Return the number of records."""
+    return int(server.command("EVAL", "return #redis.call('KEYS', 'holdfast:store:*:0???:key-*')", "0")[1:])
 
 
 def test_a_node_that_was_killed_without_its_memory_is_filled_and_then_the_next_may_die(

@@ -245,7 +245,7 @@ def test_one_deletion_that_did_not_arrive_is_made_up_for(
         first = writer.map().sets(writer.map().partition("doomed"))[0][0]
         number = int(first[1:])
         writer.set("doomed", b"old")
-        eventually(lambda: all(server.command("DBSIZE") == b":2\r\n" for server in servers.servers))
+        eventually(lambda: all(b"doomed" in server.command("KEYS", "*:doomed") for server in servers.servers))
         assert reader.get("doomed") == b"old"
         back = lose(proxies[number], servers.servers[number])
         writer.delete("doomed")
