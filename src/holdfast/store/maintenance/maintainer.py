@@ -201,9 +201,6 @@ class StoreMaintainer(NodeSurvey):
         elif need.what == DELIVER:
             await self._copier(turn).deliver(need.node)
         else:
-            # Hints come first, since a delivery afterwards would call for another comparison.
-            for hinted in {one.node: one for one in self.diagnosis.needs if one.what == DELIVER}.values():
-                await self._try(hinted, self._copy(hinted, turn))
             await self._compare(turn)
 
     async def _try(self, need: NodeNeed, step: Awaitable[None]) -> bool:
@@ -292,6 +289,9 @@ class StoreMaintainer(NodeSurvey):
         return differed
 
     async def _compare(self, turn: RepairTurn) -> int:
+        # Hints come first, since a delivery afterwards would call for another comparison.
+        for hinted in {one.node: one for one in self.diagnosis.needs if one.what == DELIVER}.values():
+            await self._try(hinted, self._copy(hinted, turn))
         began_at = self.probed_at
         differed, complete = await self._copier(turn).compare()
         self.compared_at |= dict.fromkeys(complete, began_at)
