@@ -9,6 +9,8 @@ from collections.abc import Callable
 from typing import Any, ParamSpec, Self, SupportsIndex, TypeVar, cast
 from urllib.parse import unquote
 
+from .interruptions import interruption_in
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -111,7 +113,11 @@ def hide_variables(function: Callable[P, T]) -> Callable[P, T]:
 
 
 def _without_traceback(error: BaseException) -> BaseException:
-    """Remove the traceback of an error and of its causes, and return the error."""
+    """Remove the traceback of an error and of its causes, and return the error.
+
+    If it was raised in place of a signal handler's exception, return that one: only the traceback tells them apart.
+    """
+    error = interruption_in(error) or error
     cause: BaseException | None = error
     while cause is not None and cause.__traceback__ is not None:
         cause.__traceback__ = None

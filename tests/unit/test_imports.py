@@ -14,6 +14,7 @@ PAGE = """
     __main__ cli console integrations choose lab store testing leadership jobs processes status compat aio sync
     renewer_process doctor foreign_locks engines core runtimes runtime fence placement hooks contract model numbers
     old_modules pickling text_input forks errors messages secret_url private_files thread_queue chance clock
+    interruptions
 """
 HOUSE = PAGE.split()
 CLIENTS = {

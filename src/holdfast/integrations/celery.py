@@ -12,6 +12,7 @@ from typing import Any, Literal, ParamSpec, TypeVar, get_args, overload
 from ..core.locks.names import call_namer
 from ..core.locks.options import LockOptions
 from ..errors import AcquireTimeout, Misuse, OutcomeUnknown, Unavailable
+from ..interruptions import raise_interruption
 from ..messages import get_logger
 from ..model import Turnstile
 from ..runtimes.threads import drive
@@ -147,6 +148,7 @@ def _run_later(task: Any, reason: Exception) -> None:
     try:
         again.apply_async()
     except Exception as error:
+        raise_interruption(error)
         log.warning(
             "could not requeue the task %s at the broker, so the task will wait for its lock in this worker "
             "instead: %s",
