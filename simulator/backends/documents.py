@@ -12,6 +12,7 @@ from holdfast.engines.document import news, timing
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stores.memory import MemoryStore
+from holdfast.lab.checkers import Verdict
 from holdfast.model import ClaimView, Snapshot
 
 from ..clocks import Clock
@@ -19,15 +20,22 @@ from ..constants import Choices
 from ..environment import Environment
 from ..plan import Fault, Plan
 from ..scheduler import Process
+from . import documents_newcomer
 from .base import Backend, Heal, broken
 from .documents_link import DocumentLink, Wire
 from .documents_server import DocumentServer, Features
 
 FEATURES = tuple(
-    Features(tells_time, waits, watches)
+    Features(clock, waits, watches)
     for waits, watches in ((False, False), (True, False), (False, True))
-    for tells_time in (True, False)
+    for clock in ("time", "rough_time", "")
 )
+
+SKEW_S = 23.0
+"""How far the clocks of a store's servers may differ, if it tells a rough time."""
+
+MACHINES = ("{host}", "{inbox}", "clone")
+"""The ids of machines in a run: each host has its own, each process runs on a new machine, or all are clones of one."""
 
 
 CONSTANTS: Choices = {
@@ -48,7 +56,7 @@ CONSTANTS: Choices = {
         "news.WAITING_S": (0.02, 0.1),
         "news.WATCHED_S": (0.2,),
         "queue_cache.QUEUES_KEPT": (3, 8),
-        "timing.MACHINES": (1,),
+        "stamps.MOST_STAMPS": (1, 2),
         "timing.REFRESH_S": (0.5, 2.0),
         "token_floor.ATTEMPTS": (1,),
         "unused_queues.REST_S": (0.0, 0.05),
@@ -67,6 +75,10 @@ def features_of(plan: Plan) -> Features:
     return Random(f"{plan.seed}:store").choice(FEATURES)
 
 
+def machines_of(plan: Plan) -> str:
+    return Random(f"{plan.seed}:machines").choice(MACHINES)
+
+
 def notice_s(plan: Plan, features: Features) -> float:
     """Return how long a client may take to learn of a change, on top of the network's delays."""
     renewal_s = 0.4 * plan.ttl_s  # a waiter reads its queue whenever it renews its claim
@@ -76,7 +88,7 @@ def notice_s(plan: Plan, features: Features) -> float:
         # A waiter polls more rarely the further back it is, and also if the store has an inbox for it.
         polls = 5 if features.waits else plan.hosts * plan.tasks
         sees_s = min(renewal_s, LONGEST_POLL * polls * news.WAITING_S)
-    if features.tells_time:
+    if features.clock == "time":
         # The writer and the reader of a lease's end each leave a margin for drift since they read the store's clock.
         expiry_s = 3 * timing.DRIFT_SHARE * timing.REFRESH_S + plan.ttl_s * plan.has("step back")
     else:
@@ -104,8 +116,16 @@ class Documents(Backend):
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         world = self._environment
         routes = world.request_routes[host][0], world.reply_routes[host][0]
-        wire = Wire(world.scheduler, process, clock, random, self.server, routes)
-        return DocumentEngine(self.server.store), DocumentLink(wire, inbox, f"machine {host}")
+        skew_s = Random(f"{world.plan.seed}:{host}:skew").choice((0.0, SKEW_S))
+        wire = Wire(world.scheduler, process, clock, random, self.server, routes, skew_s)
+        machine = machines_of(world.plan).format(host=host, inbox=inbox)
+        return DocumentEngine(self.server.store), DocumentLink(wire, inbox, machine)
+
+    def verdicts(self) -> list[Verdict]:
+        plan = self._environment.plan
+        if not self.server.features.clock or not plan.tame or plan.has("step back"):
+            return []
+        return [documents_newcomer.check(self.server)]
 
     def broken(self, number: int, fault: Fault) -> Heal | None:
         if fault.kind == "bounce" and self.server.process is not None:

@@ -47,7 +47,10 @@ class Wire:
         random: Random,
         server: DocumentServer,
         routes: tuple[Route, Route],
+        skew_s: float,
     ) -> None:
+        self._skew_s = skew_s
+        """How far the server that tells this client a rough time is behind the store's other servers."""
         self.clock, self.random, self.server = clock, random, server
         self._scheduler, self._process = scheduler, process
         self._requests, self._replies = routes
@@ -66,6 +69,8 @@ class Wire:
     async def exchange(self, step: Step, alarm: Alarm | None = None) -> Any:
         """Carry out a step, and return its reply. If ``alarm`` rings first, return True."""
         scheduler, wake = self._scheduler, Wake(self._scheduler.task)
+        if isinstance(step, Call) and step.method in ("time", "rough_time"):
+            return await self._read_clock(step, wake)
         if isinstance(step, Call):
             self._send(step, wake)
         elif isinstance(step, Pause):
@@ -77,6 +82,17 @@ class Wire:
         if alarm is not None:
             alarm.on_ring(lambda: scheduler.at(scheduler.now, self._process, wake, True))
         return await suspended()
+
+    async def _read_clock(self, call: Call, wake: Wake) -> Any:
+        server, began = self.server, self._scheduler.now
+        if call.method != server.features.clock:
+            return None  # a method that a store lacks sends no request
+        self._send(call, wake)
+        told = await suspended()
+        if isinstance(told, Exception):
+            return told
+        server.slowest_reading_s = max(server.slowest_reading_s, self._scheduler.now - began)
+        return told - self._skew_s * (call.method == "rough_time")
 
     def _send(self, call: Call, wake: Wake) -> None:
         scheduler, process, server = self._scheduler, self._process, self.server

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from holdfast.engines.document.steps import Call
 from holdfast.engines.document.store import Document
@@ -28,9 +29,18 @@ that have other versions.
 class Features(NamedTuple):
     """Which of the optional methods of `DocumentStore` the store has."""
 
-    tells_time: bool
+    clock: Literal["time", "rough_time", ""]
+    """The method by which the store tells its time, if any."""
     waits: bool
     watches: bool
+
+
+class Written(NamedTuple):
+    """A queue with claims as it was written, and what the store's clock showed then."""
+
+    key: str
+    text: str
+    wall: float
 
 
 class DocumentServer:
@@ -41,6 +51,9 @@ class DocumentServer:
         self.features = features
         self.process: Process | None = Process()  # None while the server is stopped
         self.store = MemoryStore()
+        self.written: list[Written] = []
+        self.slowest_reading_s = 0.0
+        """The longest time that a client has waited for the store's time."""
         self._scheduler = scheduler
         self._ids = itertools.count()
         self._renewed_at: dict[tuple[str, int, int], float] = {}
@@ -51,10 +64,16 @@ class DocumentServer:
         """Return an id for a write. Random ones would repeat, since some simulated processes have the same seed."""
         return f"{next(self._ids):012x}"
 
+    def told(self, method: str, wall: float) -> float | None:
+        """Return the answer to a question for the time. A rough time has whole seconds, as HTTP's Date."""
+        if method != self.features.clock:
+            return None
+        return wall if method == "time" else math.floor(wall)
+
     def serve(self, request: tuple[Call, Reply]) -> None:
         call, reply = request
-        if call.method == "time":
-            reply(self.clock.wall() if self.features.tells_time else None)
+        if call.method in ("time", "rough_time"):
+            reply(self.told(call.method, self.clock.wall()))
         elif call.method in BLOCKING:
             assert self.process is not None
             self._blocked[reply] = call
@@ -64,7 +83,9 @@ class DocumentServer:
             result = getattr(self.store, call.method)(*call.args, call.timeout_s)
             reply(result)
             if call.method == "write" and result and call.args[0].startswith("queue."):
-                for claim in json.loads(call.args[1]).get("claims", ()):
+                if claims := json.loads(call.args[1]).get("claims", ()):
+                    self.written.append(Written(call.args[0], call.args[1], self.clock.wall()))
+                for claim in claims:
                     self._renewed_at.setdefault(_renewal(claim), self._scheduler.now)
                     self._entered_at.setdefault(claim["id"], self._scheduler.now)
             if call.method in ("write", "delete") and result:
@@ -73,12 +94,12 @@ class DocumentServer:
     def remaining_s(self, claims: Sequence[Mapping[str, Any]]) -> list[float]:
         """Return how long each claim of a queue has left in true time, counted from the write of its last renewal.
 
-        In a store without a clock, an expired claim stands until the first waiter has watched it for a whole TTL.
+        Without an exact clock, an expired claim stands until the first waiter has watched it for a whole TTL.
         """
         now = self._scheduler.now
         left = [self._renewed_at[_renewal(claim)] + claim["ttl"] - now for claim in claims]
         first = next((at for at, claim in enumerate(claims) if left[at] > 0 and not claim.get("admitted")), 0)
-        if not self.features.tells_time:
+        if self.features.clock != "time":
             for at in range(first):
                 if now < self._entered_at[claims[first]["id"]] + claims[at]["ttl"]:
                     left[at] = max(left[at], 1e-9)

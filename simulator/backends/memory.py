@@ -65,7 +65,7 @@ class Memory(SingleServer):
         self._switch_to(self.primary)
         now = self.clock.now()
         for queue in self._engine.queues.values():
-            yield QueueChange(queue, queue.turnstile, QueueTime(now, now, 0.0)).look()
+            yield QueueChange(queue, queue.turnstile, QueueTime(now, 0.0)).look()
 
     def cell(self, name: str) -> bytes | None:
         value: bytes | None = self._engine.read(name, ()).body().value

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import pytest
 
-from holdfast.engines.common.queue_change import QueueChange, QueueEntry
-from holdfast.engines.document import client, timing
+from holdfast.engines.common.queue_change import QueueChange
+from holdfast.engines.document import client, contents, stamps, timing
 from holdfast.engines.document.news import News
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.token_floor import TokenFloor
 from simulator import scheduler
-from simulator.backends.documents import features_of
+from simulator.backends.documents import features_of, machines_of
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
@@ -22,23 +22,25 @@ SEEDS = 20_000
 """Of these seeds, only those run that have what a bug needs."""
 
 
-def trusts_clocks(patch: pytest.MonkeyPatch) -> None:
-    """A lease is over when another machine's wall clock says so."""
-
-    def lease_end(self: timing.ObservedTime, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        return float(fields["ends"]) - self.shift_s()
-
-    patch.setattr(timing.ObservedTime, "lease_end", lease_end)
+def trusts_clones(patch: pytest.MonkeyPatch) -> None:
+    """Machines with one id are taken to have one clock."""
+    reading = timing.Timing.reading
+    patch.setattr(timing.Timing, "reading", lambda self: reading(self)._replace(clock=self._machine))
 
 
 def ends_early(patch: pytest.MonkeyPatch) -> None:
     """An observer waits for half a lease only."""
-    lease_end = timing.ObservedTime.lease_end
+    patch.setattr(contents, "DRIFT_SHARE", -0.5)
 
-    def early(self: timing.ObservedTime, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        return lease_end(self, {**fields, "ttl": fields["ttl"] / 2}, None)
 
-    patch.setattr(timing.ObservedTime, "lease_end", early)
+def trusts_a_rough_time(patch: pytest.MonkeyPatch) -> None:
+    """The servers of a store are taken to have one clock."""
+    patch.setattr(timing, "SKEW_S", 1.0)
+
+
+def only_watches(patch: pytest.MonkeyPatch) -> None:
+    """A new machine has to watch a claim that is long dead."""
+    patch.setattr(stamps, "end_of", lambda renewal, *_: renewal.watched_at)
 
 
 def writes_blindly(patch: pytest.MonkeyPatch) -> None:
@@ -72,9 +74,10 @@ def trusts_an_old_reading(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(client, "needs_reading", lambda *_: False)
 
 
-def keeps_leases_of_the_future(patch: pytest.MonkeyPatch) -> None:
+def only_trusts_stamps(patch: pytest.MonkeyPatch) -> None:
     """After a step back, a dead holder's lease lasts until the clock has caught up."""
-    patch.setattr(client, "corrected", lambda state, moment: state)
+    patch.setattr(stamps, "_stamp", lambda renewal, *_: renewal.stamps[0][1] if renewal.stamps else None)
+    patch.setattr(contents, "DRIFT_SHARE", 1e6)
 
 
 def forgets_deleted_tokens(patch: pytest.MonkeyPatch) -> None:
@@ -98,12 +101,20 @@ def is_tame(plan: Plan) -> bool:
 
 
 def has_no_clock(plan: Plan) -> bool:
-    return plan.tame and not features_of(plan).tells_time
+    return plan.tame and not features_of(plan).clock
+
+
+def has_clones(plan: Plan) -> bool:
+    return has_no_clock(plan) and machines_of(plan) == "clone"
+
+
+def has_a_rough_clock(plan: Plan) -> bool:
+    return plan.tame and features_of(plan).clock == timing.ROUGH
 
 
 def steps_back(plan: Plan) -> bool:
     far = any(fault.kind == "step back" and -fault.size > plan.ttl_s for fault in plan.faults)
-    return far and plan.tame and features_of(plan).tells_time
+    return far and plan.tame and features_of(plan).clock == timing.EXACT
 
 
 def steps_back_and_kills(plan: Plan) -> bool:
@@ -133,12 +144,14 @@ def assert_is_found(plant: Callable[[pytest.MonkeyPatch], None], checker: str, p
 @pytest.mark.parametrize(
     ("workload", "plant", "checker", "needs"),
     [
-        ("lock", trusts_clocks, "admission", has_no_clock),
+        ("lock", trusts_clones, "admission", has_clones),
+        ("lock", trusts_a_rough_time, "admission", has_a_rough_clock),
+        ("lock", only_watches, "newcomer", has_a_rough_clock),
         ("lock", ends_early, "admission", has_no_clock),
         ("lock", writes_blindly, "admission", is_tame),
         ("lock", passes_the_line, "fairness", is_tame),
         ("lock", trusts_an_old_reading, "admission", steps_back),
-        pytest.param("lock", keeps_leases_of_the_future, "progress", steps_back_and_kills, marks=pytest.mark.slow),
+        pytest.param("lock", only_trusts_stamps, "progress", steps_back_and_kills, marks=pytest.mark.slow),
         ("semaphore", forgets_deleted_tokens, "tokens", steps_back),
         ("detach", polls_for_ever, "run", idles),
     ],

@@ -26,7 +26,6 @@ from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stores.memory import MemoryStore
-from holdfast.engines.document.timing import StoreClock
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.lab.servers import eventually
 from holdfast.model import ADMITTED, CHECK, NEVER_S, Change, Claim, Fence, Signal, State, Turnstile
@@ -176,12 +175,20 @@ def test_a_late_renewal_of_a_paused_holder_does_not_bring_its_lease_back() -> No
     assert holder.renew("a") is State.GONE
 
 
-def test_short_runs_on_one_machine_observe_a_dead_holder_together() -> None:
+@pytest.mark.parametrize("others", [0, 10])
+def test_short_runs_on_one_machine_observe_a_dead_holder_together(others: int) -> None:
     """As a cron job that skips its turn while the last one runs: no run lasts long enough to see a whole lease."""
     store = MemoryStore(tells_time=False, waits=False)
-    Machine(store, "gone").enter("a")
-    states = [Machine(store, "here", now=50.0 + 4 * run).enter(f"b{run}", nowait=True) for run in range(4)]
-    assert states == [State.BUSY, State.BUSY, State.BUSY, State.ADMITTED]
+    for number in range(1 + others):
+        Machine(store).enter(f"a{number}", nowait=True)
+    runs = (Machine(store, "here", now=50.0 + 4 * run, wall=1e9 + 4 * run) for run in range(4))
+    assert [one.enter("b", nowait=True) for one in runs] == [State.BUSY, State.BUSY, State.BUSY, State.ADMITTED]
+
+
+def test_machines_from_one_snapshot_do_not_take_each_others_locks() -> None:
+    store = MemoryStore(tells_time=False, waits=False)
+    Machine(store, "clone", now=100.0).enter("a")
+    assert Machine(store, "clone", now=160.0).enter("b", nowait=True) is State.BUSY
 
 
 def test_machines_whose_clocks_differ_do_not_mix_their_observations() -> None:
@@ -189,17 +196,6 @@ def test_machines_whose_clocks_differ_do_not_mix_their_observations() -> None:
     Machine(store, "gone").enter("a")
     for run in range(8):
         assert Machine(store, f"m{run % 4}", now=1e6 * (run % 4) + run).enter("b", nowait=True) is State.BUSY
-
-
-def test_a_late_answer_about_the_time_only_widens_what_the_time_may_be() -> None:
-    now = 100.0
-    clock = StoreClock(lambda: now)
-    now = 130.0  # the store was asked at 100, and its clock showed 5000 then, or up to 30 s later
-    clock.set(5000.0, sent=100.0)
-    moment = clock.moment()
-    assert (moment.now, moment.leases_from) == (5000.0, 5030.0)
-    now = 140.0
-    assert clock.moment().now < 5010.0 < 5040.0 < clock.moment().leases_from
 
 
 # -- stores that do not keep their word
@@ -547,7 +543,7 @@ def test_every_name_has_a_key_that_every_store_accepts(name: str) -> None:
 
 def test_the_decision_is_a_function_of_its_inputs() -> None:
     """The queue that was given is not changed, so a decision can be dropped and made again."""
-    moment = QueueTime(1.0, 1.0, 1.0)
+    moment = QueueTime(1.0, 1.0)
     first = QueueChange(None, LOCK, moment)
     first.enter(Claim("a", 1, 10.0), False)
     before = first.after
@@ -634,12 +630,11 @@ def test_a_waiter_that_becomes_the_first_is_told_once_to_ask_before_the_holders_
 def test_a_waiter_sees_a_dead_holder_expire_however_many_other_queues_it_uses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_cache, "QUEUES_KEPT", 2)
     store = MemoryStore(tells_time=False, waits=False)
-    for _ in range(5):
-        Machine(store).enter(f"dead {_}", nowait=True)
+    Machine(store).enter("dead")
     waiter = Machine(store)
     waiter.enter("b")
     for turn in range(2):
-        waiter.now += 6
+        waiter.now += 6  # without its wall clock, so that its stamps do not help
         for number in range(20):
             waiter.call(waiter.engine.look(Turnstile("lock", f"other {turn} {number}", 1)))
         assert waiter.renew("b") is (State.WAITING, State.ADMITTED)[turn]

@@ -1,8 +1,11 @@
-"""The document engine when the store's clock is set back, and its deletion of unused queues."""
+"""The document engine's use of the store's clock, also when that is set, and its deletion of unused queues."""
 
 from __future__ import annotations
 
+import contextlib
 import json
+import math
+from collections.abc import Generator
 from typing import Any
 
 import pytest
@@ -10,6 +13,8 @@ from document_clients import LOCK, FaultyStore, Machine
 
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.document.names import LAYOUT_KEY
+from holdfast.engines.document.stores.http_date import seconds_of
+from holdfast.engines.document.timing import EXACT, ROUGH
 from holdfast.engines.document.unused_queues import REST_WITHOUT_CLOCK_S, RETRY_S
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.model import State, Turnstile
@@ -18,15 +23,26 @@ from holdfast.model import State, Turnstile
 class Fleet(FaultyStore):
     """A store and its clients, for whom time passes together."""
 
-    def __init__(self, *, tells_time: bool = True) -> None:
+    def __init__(self, clock: str = EXACT) -> None:
         super().__init__()
-        self.shows = 1e9 if tells_time else None
+        self.clock = clock
+        self.shows = 1e9 + 0.9
         self.machines: list[Machine] = []
 
     def time(self, timeout_s: float) -> float | None:
         if self._next("time", "queue") == "fail":
             raise ConnectionResetError("reset by peer")
-        return self.shows
+        return self.shows if self.clock == EXACT else None
+
+    def rough_time(self, timeout_s: float) -> float | None:
+        return math.floor(self.shows) if self.clock == ROUGH else None
+
+    @contextlib.contextmanager
+    def through_server(self, off_s: float) -> Generator[None]:
+        """Let the calls in the block go to a server whose clock is ahead by ``off_s``."""
+        self.step(off_s)
+        yield
+        self.step(-off_s)
 
     def machine(self, wall: float = 1e9) -> Machine:
         """Return a client that has read the store's clock."""
@@ -36,8 +52,7 @@ class Fleet(FaultyStore):
         return one
 
     def step(self, by_s: float) -> None:
-        if self.shows is not None:
-            self.shows += by_s
+        self.shows += by_s
 
     def let_pass(self, time_s: float) -> None:
         self.step(time_s)
@@ -57,8 +72,92 @@ def use(one: Machine, name: str = "x") -> int:
     return token
 
 
-def test_a_reading_from_before_a_step_back_ends_no_lease_and_no_tombstone() -> None:
-    store = Fleet()
+@pytest.mark.parametrize(("clock", "late_s"), [(EXACT, 0.2), (ROUGH, 30.0)])
+@pytest.mark.parametrize("ttl_s", [1.0, 86400.0])
+def test_a_new_machine_gets_a_dead_holders_lock_at_its_first_try_whatever_its_own_clock_shows(
+    clock: str, late_s: float, ttl_s: float
+) -> None:
+    store = Fleet(clock)
+    dead = store.machine(wall=2e9)
+    store.let_pass(9)
+    dead.call(dead.engine.enter(LOCK, dead.claim("a", ttl_s), False))
+    store.let_pass(ttl_s - 0.1)
+    assert store.machine(wall=5e9).enter("b", nowait=True) is State.BUSY
+    store.let_pass(0.1 + late_s)
+    assert store.machine(wall=1.0).enter("c", nowait=True) is State.ADMITTED
+
+
+@pytest.mark.parametrize("clock", [EXACT, ROUGH])
+def test_a_slow_answer_about_the_time_shortens_no_lease(clock: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = Fleet(clock)
+    holder, tell = store.machine(), getattr(store, clock)
+    use(holder)
+    store.let_pass(10)
+    with monkeypatch.context() as patch:
+        patch.setattr(store, clock, lambda timeout_s: (tell(timeout_s), store.let_pass(60))[0])
+        holder.enter("a")
+    assert store.machine().enter("b", nowait=True) is State.BUSY
+
+
+def test_a_machine_that_has_slept_stamps_by_a_new_reading() -> None:
+    store = Fleet(ROUGH)
+    holder = store.machine()
+    store.step(3600)
+    holder.wall += 3600
+    holder.enter("a")
+    assert store.machine().enter("b", nowait=True) is State.BUSY
+
+
+def test_servers_whose_clocks_differ_by_less_than_the_skew_give_no_second_holder() -> None:
+    store = Fleet(ROUGH)
+    store.machine().enter("a")
+    store.let_pass(9.9)
+    with store.through_server(24):
+        assert store.machine().enter("b", nowait=True) is State.BUSY
+
+
+def test_a_step_back_of_the_holders_server_alone_gives_no_second_holder() -> None:
+    store = Fleet(ROUGH)
+    holder = store.machine()
+    holder.enter("a")
+    for _ in range(20):
+        store.let_pass(4)
+        with store.through_server(-3600):
+            assert holder.renew("a") is State.ADMITTED
+        assert store.machine().enter("b", nowait=True) is State.BUSY
+    store.let_pass(40)
+    with store.through_server(-3600):
+        assert store.machine().enter("c", nowait=True) is State.ADMITTED
+
+
+def test_a_client_of_a_server_that_is_behind_does_not_make_anothers_lease_look_old() -> None:
+    store = Fleet(ROUGH)
+    store.machine().enter("a")
+    for off_s in (-3600, 0):
+        with store.through_server(off_s):
+            assert store.machine().enter("b", nowait=True) is State.BUSY
+
+
+def test_a_step_forward_of_a_rough_clock_gives_no_lock_to_a_client_that_sees_it_renewed() -> None:
+    store = Fleet(ROUGH)
+    holder, waiter = store.machine(), store.machine()
+    holder.enter("a")
+    waiter.enter("b")
+    for _ in range(10):
+        store.let_pass(3)
+        assert holder.renew("a") is State.ADMITTED
+        with store.through_server(3600):
+            assert waiter.renew("b") is State.WAITING
+
+
+@pytest.mark.parametrize("date", [None, "", "soon", "Sat, 99 Foo 2026 07:00:00 GMT", "1 Jan 99999999999 00:00 GMT"])
+def test_a_reply_without_a_date_tells_no_time(date: str | None) -> None:
+    assert seconds_of(date) is None
+
+
+@pytest.mark.parametrize("clock", [EXACT, ROUGH])
+def test_a_reading_from_before_a_step_back_ends_no_lease_and_no_tombstone(clock: str) -> None:
+    store = Fleet(clock)
     asks, lists, repeats = store.machine(), store.machine(), store.machine()
     store.step(-3600)
     holder = store.machine()
@@ -80,17 +179,18 @@ def test_a_late_reading_of_the_clock_does_not_replace_a_newer_one() -> None:
     one._run(one.client._documents.read_clock(one.now + 10))
     with pytest.raises(StopIteration):
         late.send(told)
-    assert one.client._documents.timing.moment().now == pytest.approx(store.shows, abs=1)
+    assert one.client._documents.timing.reading().told == pytest.approx(store.shows, abs=1)
 
 
-def test_after_a_step_back_short_runs_get_a_dead_holders_lock_one_lease_later() -> None:
-    store = Fleet()
+@pytest.mark.parametrize(("clock", "every_s"), [(EXACT, 6), (ROUGH, 20)])
+def test_after_a_step_back_short_runs_get_a_dead_holders_lock_one_lease_later(clock: str, every_s: float) -> None:
+    store = Fleet(clock)
     store.machine().enter("a")
     store.step(-3600)
     states = []
     for run in range(3):
         states.append(store.machine().enter(f"b{run}", nowait=True))
-        store.let_pass(6)
+        store.let_pass(every_s)
     assert states == [State.BUSY, State.BUSY, State.ADMITTED]
 
 
@@ -105,13 +205,13 @@ def test_a_write_stays_unknown_if_the_clock_cannot_be_read_after_it(monkeypatch:
         one.leave("a")
 
 
-@pytest.mark.parametrize("tells_time", [True, False])
-def test_tokens_rise_after_a_deletion_though_the_clock_is_set_back_by_a_year(tells_time: bool) -> None:
-    store, tokens = Fleet(tells_time=tells_time), list[int]()
+@pytest.mark.parametrize("clock", [EXACT, ROUGH, ""])
+def test_tokens_rise_after_a_deletion_though_the_clock_is_set_back_by_a_year(clock: str) -> None:
+    store, tokens = Fleet(clock), list[int]()
     for years in range(3):
         one = store.machine(wall=1e9 - 3e7 * years)
         tokens.append(use(one))
-        store.let_pass(2 if tells_time else 2 * REST_WITHOUT_CLOCK_S)
+        store.let_pass(2 if clock == EXACT else 2 * REST_WITHOUT_CLOCK_S)
         one.clear_away()
         assert not store.queues()
         store.step(-3e7)
@@ -132,7 +232,7 @@ def test_one_write_of_the_floor_serves_many_deletions() -> None:
 
 
 def test_one_clients_wrong_clock_does_not_raise_the_tokens_of_other_names() -> None:
-    store = Fleet(tells_time=False)
+    store = Fleet("")
     wrong, right = store.machine(wall=5e9), store.machine()
     use(wrong)
     use(right)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from ..engines.common.facts import EngineFacts, NodeFacts
+from ..engines.document.timing import SKEW_S
+from ..numbers import duration
 from .findings import Finding, fine, note, of_nodes, risky, unsafe
 
 
@@ -18,11 +20,20 @@ def judge(facts: EngineFacts) -> list[Finding]:
 def clock(node: NodeFacts) -> Finding:
     if node.says["has_clock"] == "yes":
         return fine("clock", "the store tells the time")
+    if node.says["has_clock"] == "rough":
+        if node.clock is not None and (off_s := abs(node.clock.offset_s) - node.clock.within_s) > SKEW_S / 2:
+            return risky(
+                "clock",
+                f"the clocks of the store's server and of this machine differ by {duration(off_s)}",
+                f"if two of the store's servers differ by {SKEW_S:g} s, a new client can get a lock that is held",
+                "run chrony or systemd-timesyncd on all servers of the store, and on Consul's agents",
+            )
+        return fine("clock", "the store tells a rough time: a dead holder's lock is free at most 30 s after its lease")
     return note(
         "clock",
-        "the database does not report its current time",
-        "if a client dies, others wait up to one extra lease TTL for its lock",
-        "use a short ttl_s for locks that must be freed quickly",
+        "the store does not tell its time",
+        "a machine gets a dead holder's lock only one TTL after its first try, so one that tries once never gets it",
+        "implement time() or rough_time() in the store's class",
     )
 
 

@@ -127,7 +127,7 @@ class MemoryState:
 
     def _moment(self) -> QueueTime:
         now = self.clock()
-        return QueueTime(now, now, self.tokens_us())
+        return QueueTime(now, self.tokens_us())
 
     def _drop_tombstones(self, now: float) -> None:
         while (first := next(iter(self.tombstones.items()), None)) is not None and first[1].until <= now:

@@ -18,21 +18,26 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The current time, as passed to the code that updates a lock's queue.
+    """The time of a change."""
 
-    The server's time may be only an estimate. So there is an early estimate for expiring leases, and a late one for
-    starting them. A third field is for making fencing tokens.
-    """
-
-    # The time used to decide which leases have expired. If the server's time can only be estimated, this is a lower
-    # bound, so that no lease expires early.
     now: float
-    # The time from which a new lease's TTL is counted. If the current time is uncertain, this errs on the late side, so
-    # that the lease cannot expire too soon.
-    leases_from: float
-    # The current wall-clock time in microseconds. Fencing tokens are timestamps: the next one is
-    # `max(token_us, previous token + 1)`.
+    """The time by which leases begin and expire, in seconds."""
     token_us: float
+    """The date in microseconds. The next token is at least that."""
+
+
+class Renewal(NamedTuple):
+    """What a client of a document store knows of the time of a claim's last renewal. See `document.stamps`."""
+
+    watched_at: float = NEVER_S
+    """When the client will have seen it for a whole TTL. It is infinite until the renewal is written."""
+    stamps: tuple[tuple[str, float], ...] = ()
+    """Pairs of a clock's name and a time on it by which the renewal had been made."""
+    is_witnessed: bool = False
+    """Whether the client saw the queue without this renewal shortly before."""
+
+
+NEW_RENEWAL = Renewal()
 
 
 class QueueEntry(NamedTuple):
@@ -49,12 +54,7 @@ class QueueEntry(NamedTuple):
     admitted: bool = False
     wanted: bool = False
     renewals: int = 0
-    first_seen: tuple[tuple[str, float], ...] = ()
-    """Pairs of a machine's id and the time at which that machine first saw the latest renewal of this lease.
-
-    If the database cannot report the time, each machine counts the lease's duration from that
-    moment. See `document.timing`.
-    """
+    renewal: Renewal = NEW_RENEWAL
 
 
 class Tombstone(NamedTuple):
@@ -134,11 +134,9 @@ class QueueChange:
         if nowait and not fits:
             self.mark_wanted()
             return ClaimStatus(State.BUSY)
-        now, leases_from, token_us = self._moment
+        now, token_us = self._moment
         self.last_token = rule.next_token(self.last_token, token_us)
-        self.claims[claim.id] = QueueEntry(
-            claim, turnstile.capacity, self.last_token, now, leases_from + claim.ttl_s, admitted=fits
-        )
+        self.claims[claim.id] = QueueEntry(claim, turnstile.capacity, self.last_token, now, now + claim.ttl_s, fits)
         self.turnstile = turnstile
         self.changed = True
         if not fits:
@@ -171,9 +169,9 @@ class QueueChange:
             return ClaimStatus(State.GONE)
         self.claims[claim.id] = entry._replace(
             claim=entry.claim._replace(inbox=claim.inbox),
-            ends_at=self._moment.leases_from + claim.ttl_s,
+            ends_at=self._moment.now + claim.ttl_s,
             renewals=entry.renewals + 1,
-            first_seen=(),
+            renewal=NEW_RENEWAL,
         )
         self.changed = True
         return self.status(claim.id)

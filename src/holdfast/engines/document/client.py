@@ -13,12 +13,12 @@ from ...errors import Unavailable
 from ...model import ClaimStatus, Listed, Turnstile
 from ..common.queue_change import QueueChange
 from .cells import Cells
-from .contents import QUEUE, Known, QueueState, from_text, name_in
+from .contents import QUEUE, Known, from_text, name_in
 from .documents import Documents, Environment, Outcome
 from .names import LAYOUT_KEY, key_of, space
 from .news import News
 from .queue_cache import QueueCache
-from .stamps import corrected, needs_reading
+from .stamps import QueueState, judged, lacks_stamps, needs_reading, stamped
 from .steps import Steps
 from .store import Document
 from .unused_queues import UnusedQueues
@@ -41,14 +41,7 @@ class DocumentClient:
         self._clock = environment.clock
         self._namespace = namespace
         self._documents = Documents(environment, inbox)
-        self.news = News(
-            environment.clock,
-            lambda: self._documents.timing.moment().now,
-            environment.random,
-            inbox=inbox,
-            woken=environment.waits,
-            nudge=nudge,
-        )
+        self.news = News(environment.clock, environment.random, inbox=inbox, woken=environment.waits, nudge=nudge)
         self._queues = QueueCache(self.news.is_watched)
         self._unused = UnusedQueues(self._documents, environment.clock, nudge)
         self.turns = WriteTurns(environment.clock)
@@ -61,18 +54,18 @@ class DocumentClient:
         until: float,
         *,
         told: Callable[[T], Mapping[str, ClaimStatus]] | None = None,
-        marks: bool = False,
+        stamps: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
         """Call ``operate`` on the queue of the lock ``turnstile``, save the queue, and return the call's result.
         ``until`` is the deadline.
 
         - ``told`` picks this client's lock requests out of that result. They are then watched for changes.
-        - ``marks=True`` saves when each lease was first seen, even if nothing else changed. Without a database clock,
-          expiry is counted from then.
+        - ``stamps=True`` writes the stamps that claims lack, even if nothing else changed.
         - ``is_urgent=True`` means that other clients are waiting for this change.
         """
         documents, key = self._documents, self._key(turnstile)
+        timing = documents.timing
         yield from documents.prepare(until)
         # The queue as it was before the last reading of the store's clock, and before that of the floor of tokens.
         timed: QueueState | None = None
@@ -85,33 +78,31 @@ class DocumentClient:
 
         def read_floor(state: QueueState) -> Steps[None]:
             nonlocal floored
-            if documents.has_clock:
+            if timing.is_exact:
                 yield from read_clock(state)  # earlier releases delete a queue without raising the floor
             yield from documents.floor.read(functools.partial(documents.ask, until))
             floored = state
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
-            stored = before = state or NO_QUEUE
-            moment = documents.timing.moment()
-            if documents.has_clock:
-                if needs_reading(stored, moment, timed):
-                    return Outcome(state, None, first=functools.partial(read_clock, stored))
-                before = corrected(stored, moment)
+            stored, reading, moment = state or NO_QUEUE, timing.reading(), timing.moment()
+            before = judged(stored, reading, timing.shift_s(), moment.now)
+            if stored is not timed and needs_reading(before, reading, moment.now):
+                return Outcome(state, None, first=functools.partial(read_clock, stored))
             if not before.last_token:
                 moment = moment._replace(token_us=max(moment.token_us, documents.floor.token + 1))
             change = QueueChange(before.queue, turnstile, moment, before.last_token, before.tombstones)
             reply = operate(change, may_be_done)
             if change.last_token and not before.last_token:
-                if state is None and documents.has_clock:
+                if state is None and timing.is_exact:
                     # Others could create, use and delete the queue while our write is on its way, and nothing would
                     # refuse its token then. So the queue is created empty, and the loop below tries again.
                     return Outcome(QueueState(None), None)
                 if stored is not floored:
                     return Outcome(state, None, first=functools.partial(read_floor, stored))
-            if not change.changed and before is stored and not (marks and self._lacks_marks(before)):
+            if not change.changed and not (stamps and lacks_stamps(before, reading, moment.now)):
                 return Outcome(state, (reply,))
-            after = QueueState(change.after, change.last_token, change.tombstones)
-            return Outcome(after, (reply,), change.signals)
+            after = before._replace(queue=change.after, last_token=change.last_token, tombstones=change.tombstones)
+            return Outcome(stamped(after, reading, moment.now), (reply,), change.signals)
 
         def keep(known: Known[QueueState]) -> None:
             self._keep_queue(key, turnstile, known)
@@ -163,10 +154,6 @@ class DocumentClient:
             return False
         return not known.is_own or self._clock() - known.answered_at > 2 * self._documents.request_s
 
-    def _lacks_marks(self, state: QueueState) -> bool:
-        entries = () if state.queue is None else state.queue.claims.values()
-        return any(self._documents.timing.first_seen(entry) != entry.first_seen for entry in entries)
-
     def page(self, after: str, most: int, until: float) -> Steps[tuple[list[Listed], str]]:
         """List the locks that are in use, one page at a time. Return the page and the cursor for the next one.
 
@@ -174,7 +161,7 @@ class DocumentClient:
         ``until`` is the deadline. An empty cursor in the result means that there are no more pages.
         """
         yield from self._documents.prepare(until)
-        prefix = f"queue.{space(self._namespace)}."
+        timing, prefix = self._documents.timing, f"queue.{space(self._namespace)}."
         keys: Sequence[str] = yield from self._documents.ask(until, "list", prefix, after)
         found: list[Listed] = []
         for key in keys[:most]:
@@ -182,15 +169,14 @@ class DocumentClient:
             if document is None:
                 continue
             name = name_in(document.text)
-            known = from_text(
-                QUEUE, name, document.text, document.version, self._queues.state(key), self._documents.timing
-            )
-            if known.state is None or known.state.queue is None:
+            state = from_text(QUEUE, name, document.text, document.version, self._queues.state(key), timing).state
+            if state is None or state.queue is None:
                 continue
-            if self._documents.has_clock and needs_reading(known.state, self._documents.timing.moment(), None):
+            turnstile = state.queue.turnstile
+            if needs_reading(state, timing.reading(), timing.now()):
                 yield from self._documents.read_clock(until)
-            turnstile = known.state.queue.turnstile
-            listed = QueueChange(known.state.queue, turnstile, self._documents.timing.moment()).count()
+                state = judged(state, timing.reading(), timing.shift_s(), timing.now())
+            listed = QueueChange(state.queue, turnstile, timing.moment()).count()
             if listed.admitted + listed.waiting:
                 found.append(listed)
         return found, keys[:most][-1] if keys else ""

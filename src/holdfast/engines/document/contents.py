@@ -7,12 +7,13 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from ...contract import LAYOUT
+from ...contract import LAYOUT, TOMBSTONE_S
 from ...errors import HoldfastError, other_layout
 from ...model import Claim, Fence, Turnstile
 from ..common.cell_change import CellHead
-from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Tombstone
-from .timing import Timing
+from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Renewal, Tombstone
+from .stamps import QueueState, end_of
+from .timing import DRIFT_SHARE, EXACT, SKEW_S, Reading, Timing
 
 S = TypeVar("S")
 
@@ -26,25 +27,13 @@ If the reply to a write is lost, the client looks for its id there to learn whet
 OBSERVED_TOMBSTONES = 16
 """How many of a lock's tombstones are protected from expiring early when the clients' clocks disagree.
 
-A tombstone is a temporary record of a release. It stops a delayed request from taking the lock again. If the database
-has no clock, its stored expiry time comes from another client, and may be wrong. So for the newest tombstones, each
-client restarts the countdown when it first sees them.
+A tombstone is a temporary record of a release. It stops a delayed request from taking the lock again. If the store
+has no exact clock, its stored expiry time comes from another client, and may be wrong. So for the newest tombstones,
+each client restarts the countdown when it first sees them.
 
 Older tombstones expire at their stored time. Without this limit, they would pile up if no client ran long
 enough to finish a countdown.
 """
-
-
-class QueueState(NamedTuple):
-    """The database record of one lock: its queue of holders and waiters, and its last fencing token.
-
-    ``tombstones`` lists the lock requests that were recently released, so that a delayed duplicate
-    cannot take the lock again.
-    """
-
-    queue: ClaimQueue | None
-    last_token: int = 0
-    tombstones: Mapping[str, Tombstone] = NO_TOMBSTONES
 
 
 class CellState(NamedTuple):
@@ -95,18 +84,18 @@ class Format(NamedTuple, Generic[S]):
     and ``load`` converts them back.
     """
 
-    dump: Callable[[S, Timing], dict[str, Any]]
+    dump: Callable[[S], dict[str, Any]]
     # A function that turns a database record's parsed JSON back into an object. It also gets the previously loaded
     # object, if any, and a clock, to work out when leases expire.
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
-def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
+def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...]) -> str:
     """Serialize ``state``, such as a lock's queue, to a JSON document called ``name``.
 
     The document also records how often it has been written (``writes``), and the ids of its latest writes (``recent``).
     """
-    fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
+    fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state)}
     return json.dumps(fields, separators=(",", ":"))
 
 
@@ -147,13 +136,13 @@ def _pack(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _dump_queue(state: QueueState, timing: Timing) -> dict[str, Any]:
-    shift_s = timing.shift_s()
+def _dump_queue(state: QueueState) -> dict[str, Any]:
+    shift_s = state.shift_s
     fields: dict[str, Any] = {"token": state.last_token}
     if state.queue is not None:
         turnstile = state.queue.turnstile
         fields |= {"capacity": turnstile.capacity, "announces": turnstile.announces}
-        fields["claims"] = [_dump_entry(entry, shift_s, timing) for entry in state.queue.claims.values()]
+        fields["claims"] = [_dump_entry(entry, shift_s) for entry in state.queue.claims.values()]
     if state.tombstones:
         fields["tombstones"] = {
             id: [round(one.until + shift_s, 3), one.existed] for id, one in state.tombstones.items()
@@ -161,7 +150,7 @@ def _dump_queue(state: QueueState, timing: Timing) -> dict[str, Any]:
     return fields
 
 
-def _dump_entry(entry: QueueEntry, shift_s: float, timing: Timing) -> dict[str, Any]:
+def _dump_entry(entry: QueueEntry, shift_s: float) -> dict[str, Any]:
     claim = entry.claim
     fields: dict[str, Any] = {
         "id": claim.id,
@@ -183,46 +172,60 @@ def _dump_entry(entry: QueueEntry, shift_s: float, timing: Timing) -> dict[str, 
         fields["wanted"] = True
     if entry.renewals:
         fields["renewals"] = entry.renewals
-    if seen := timing.first_seen(entry):
-        fields["seen"] = seen
+    # A stamp by an exact clock is stored as the lease's end. Earlier releases go by that on such a store. On others
+    # they ignore it, keep the pairs in "seen" until they renew the claim, and use only those of their own machine.
+    stamps = entry.renewal.stamps
+    if stamps[0][0] == EXACT:
+        fields["ends"] = round(stamps[0][1] + claim.ttl_s, 6)
+    else:
+        fields["seen"] = [(clock, round(at, 6)) for clock, at in stamps]
     return fields
 
 
 def _load_queue(fields: dict[str, Any], known: QueueState | None, timing: Timing) -> QueueState:
-    shift_s = timing.shift_s()
-    before: Mapping[str, QueueEntry] = {} if known is None or known.queue is None else known.queue.claims
+    reading, shift_s, now = timing.reading(), timing.shift_s(), timing.now()
+    known = known or QueueState(None)
     queue = None
     if fields.get("claims"):
         kind, _, name = fields["name"].partition(":")
-        claims = {one["id"]: _load_entry(one, before.get(one["id"]), shift_s, timing) for one in fields["claims"]}
+        claims = {one["id"]: _load_entry(one, known, reading, shift_s, now) for one in fields["claims"]}
         queue = ClaimQueue(Turnstile(kind, name, fields["capacity"], fields["announces"]), claims)
     tombstones: dict[str, Tombstone] = {}
     stored = fields.get("tombstones", {})
     for number, (id, (until, existed)) in enumerate(stored.items()):
-        if number >= len(stored) - OBSERVED_TOMBSTONES:
-            ends_at = timing.tombstone_end(until, None if known is None else known.tombstones.get(id))
-        else:
+        if reading.clock == EXACT or number < len(stored) - OBSERVED_TOMBSTONES:
             ends_at = until - shift_s
+        else:
+            ends_at = known.tombstones[id].until if id in known.tombstones else now + TOMBSTONE_S
         tombstones[id] = Tombstone(ends_at, existed)
-    return QueueState(queue, fields["token"], tombstones or NO_TOMBSTONES)
+    return QueueState(queue, fields["token"], tombstones or NO_TOMBSTONES, now, shift_s)
 
 
-def _load_entry(fields: dict[str, Any], known: QueueEntry | None, shift_s: float, timing: Timing) -> QueueEntry:
+def _load_entry(fields: dict[str, Any], known: QueueState, reading: Reading, shift_s: float, now: float) -> QueueEntry:
+    id, ttl_s, token, renewals = fields["id"], fields["ttl"], fields["token"], fields.get("renewals", 0)
+    stamps = tuple((clock, at) for clock, at in fields.get("seen", ()))
+    if not stamps and reading.clock == EXACT:
+        stamps = ((EXACT, fields["ends"] - ttl_s),)
+    before = None if known.queue is None else known.queue.claims.get(id)
+    if before is not None and (before.token, before.renewals) == (token, renewals):
+        renewal = before.renewal._replace(stamps=stamps)
+    else:
+        renewal = Renewal(now + ttl_s * (1 + DRIFT_SHARE), stamps, is_witnessed=now - known.seen_at < SKEW_S)
     payload = base64.b64decode(fields.get("payload", ""))
     return QueueEntry(
-        Claim(fields["id"], fields["weight"], fields["ttl"], fields["inbox"], fields["owner"], payload),
+        Claim(id, fields["weight"], ttl_s, fields["inbox"], fields["owner"], payload),
         fields["capacity"],
-        fields["token"],
+        token,
         fields["since"] - shift_s,
-        timing.lease_end(fields, known),
+        end_of(renewal, ttl_s, reading, now),
         fields.get("admitted", False),
         fields.get("wanted", False),
-        fields.get("renewals", 0),
-        tuple((machine, at) for machine, at in fields.get("seen", ())),
+        renewals,
+        renewal,
     )
 
 
-def _dump_cell(state: CellState, timing: Timing) -> dict[str, Any]:
+def _dump_cell(state: CellState) -> dict[str, Any]:
     head, last_put = state.head, state.head.stored_put()
     return {
         "fence": head.fence,

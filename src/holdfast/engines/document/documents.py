@@ -18,13 +18,13 @@ from collections.abc import Callable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable
-from ...model import NEVER_S, Signal
+from ...model import Signal
 from .bells import ring
 from .contents import RECENT, Format, Known, from_text, to_text
 from .first_use import check_store
 from .steps import LEAST_CALL_S, Call, Pause, Steps
 from .store import Document, Throttled
-from .timing import ObservedTime, StoreClock, Timing
+from .timing import Timing
 from .token_floor import TokenFloor
 
 R = TypeVar("R")
@@ -71,7 +71,7 @@ class Environment(NamedTuple):
     wall: Callable[[], float]
     random: Callable[[], float]
     machine: str
-    """An id of this machine since its last boot. Processes with the same id can compare their readings of `clock`."""
+    """An id of this machine since its last boot. It names `clock` in stamps, if the store tells no time."""
     new_id: Callable[[], str]
     """A function that generates a unique id for each write to the database."""
     most_bytes: int = 1_000_000
@@ -91,7 +91,7 @@ class Documents:
     """
 
     def __init__(self, environment: Environment, inbox: str) -> None:
-        self.timing: Timing = ObservedTime(environment.clock, environment.wall, environment.machine)
+        self.timing = Timing(environment.clock, environment.wall, environment.machine)
         self.floor = TokenFloor(environment.new_id)
         self.request_s = 0.001
         """How long a read takes on average."""
@@ -100,15 +100,7 @@ class Documents:
         self._random = environment.random
         self._inbox = inbox
         self._written_at: dict[str, float] = {}
-        self._clock_asked_at = -NEVER_S
         self._is_ready = False
-
-    @property
-    def has_clock(self) -> bool:
-        """Whether the database has a clock that clients can read to decide when leases expire. This is known
-        only after `prepare` has run.
-        """
-        return isinstance(self.timing, StoreClock)
 
     def ask(self, until: float, method: str, *args: Any) -> Steps[Any]:
         """Call ``method`` of the document store, and return its reply.
@@ -136,8 +128,7 @@ class Documents:
     def prepare(self, until: float) -> Steps[None]:
         """Get ready to send a request to the document store. ``until`` is the deadline.
 
-        On first use, check the store's data format. Also read the server's clock if there is no recent reading, because
-        lease expiry is measured by that clock.
+        On first use, check the store's data format. Also read the store's clock if there is no recent reading.
         """
         if not self._is_ready:
             yield from check_store(functools.partial(self.ask, until), self._environment.new_id)
@@ -147,18 +138,8 @@ class Documents:
             yield from self.read_clock(until)
 
     def read_clock(self, until: float) -> Steps[None]:
-        """Ask the database server for its current time. If it reports one, use the server's clock from now on to
-        decide when leases expire.
-
-        ``until`` is the deadline for the request.
-        """
-        sent = self._clock()
-        told: float | None = yield from self.ask(until, "time")
-        # A late reply must not replace a newer reading, since the clock may have been set back between the two.
-        if told is not None and sent >= self._clock_asked_at:
-            clock = StoreClock(self._clock)
-            clock.set(told, sent)
-            self.timing, self._clock_asked_at = clock, sent
+        """Read the store's clock, giving up at the time ``until``."""
+        return self.timing.read(functools.partial(self.ask, until))
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
         """Read and deserialize the database record ``key``. Return an empty result if the record does not exist.
@@ -236,7 +217,7 @@ class Documents:
             if outcome.state is not known.state and outcome.state is not None:
                 id, asked_at = self._environment.new_id(), self._clock()
                 writes, recent = known.writes + 1, (*known.recent, id)[-RECENT:]
-                text = to_text(form, name, outcome.state, writes, recent, self.timing)
+                text = to_text(form, name, outcome.state, writes, recent)
                 try:
                     version = yield from self._write(key, text, known.version, until)
                 except OutcomeUnknown as error:

@@ -96,10 +96,8 @@ class DocumentEngine:
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
-                # If the database has no clock, a lease counts as expired only once a client has seen it go unrenewed
-                # for a whole TTL. A `nowait` call returns too soon for that. So have it store the time at which it
-                # first saw the lease. Later calls on this machine count the TTL from there.
-                marks=nowait,
+                # A client that does not wait cannot watch a claim expire, so it leaves stamps for the next one.
+                stamps=nowait,
             )
             return client.turns.in_turn(turnstile.address, update, until, is_urgent=False)
 

@@ -12,6 +12,7 @@ from .engine import DocumentEngine
 from .links import call_store
 from .names import LAYOUT_KEY
 from .steps import Call
+from .timing import EXACT, ROUGH
 
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
@@ -32,9 +33,10 @@ def _read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> E
 
     trips_s = measure(lambda: call("read", LAYOUT_KEY), measure_s)
     clock: ClockOffset | None = None
-    if call("time") is not None:
-        clock = clock_offset(lambda: float(call("time")))
-    says, unread = {"has_clock": "no" if clock is None else "yes"}, dict[str, str]()
+    method = next((method for method in (EXACT, ROUGH) if call(method) is not None), None)
+    if method is not None:
+        clock = clock_offset(lambda: float(call(method)), resolution_s=1.0 * (method == ROUGH))
+    says, unread = {"has_clock": {EXACT: "yes", ROUGH: "rough", None: "no"}[method]}, dict[str, str]()
     try:
         says |= call("settings")
     except Unavailable:

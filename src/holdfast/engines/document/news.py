@@ -137,13 +137,11 @@ class News:
     It decides when the client re-reads the queues of its locks, and notifies the client of any changes.
     """
 
-    # `clock` returns the time in seconds, `queue_time` the time by which claims expire, and `random` a number from 0
-    # to 1.
+    # `clock` returns the time in seconds, and `random` a number from 0 to 1.
 
     def __init__(
         self,
         clock: Callable[[], float],
-        queue_time: Callable[[], float],
         random: Callable[[], float],
         *,
         inbox: str,
@@ -162,7 +160,6 @@ class News:
         that a database request takes.
         """
         self._clock = clock
-        self._queue_time = queue_time
         self._random = random
         self._inbox = inbox
         # Whether the store can wake clients that wait for a lock. If so, they need to poll less often.
@@ -351,7 +348,7 @@ class News:
 
     def _is_given_up(self, entry: QueueEntry) -> bool:
         """Return whether a claim has expired or was detached. The client sends no `leave` for either."""
-        return entry.ends_at <= self._queue_time() or entry.claim.inbox != self._inbox
+        return entry.ends_at <= self._clock() or entry.claim.inbox != self._inbox
 
     def _hasten(self, watched: _Watched, queue: ClaimQueue) -> None:
         """Signal the first waiter, if it is this client's and a holder's lease ends before it would ask again."""
@@ -361,10 +358,9 @@ class News:
                 ends_at = min(ends_at, entry.ends_at)
                 continue
             if (place := watched.places.get(claim_id)) is not None:
-                ttl_s, left_s = entry.claim.ttl_s, ends_at - self._queue_time()
-                check_at = self._clock() + left_s
-                if left_s < ttl_s * (1 - UNRENEWED_SHARE) and check_at < place.check_at - ttl_s * LATE_SHARE:
-                    place.check_at = check_at
+                ttl_s, left_s = entry.claim.ttl_s, ends_at - self._clock()
+                if left_s < ttl_s * (1 - UNRENEWED_SHARE) and ends_at < place.check_at - ttl_s * LATE_SHARE:
+                    place.check_at = ends_at
                     self._tell(Signal(model.CHECK, claim_id))
             return
 

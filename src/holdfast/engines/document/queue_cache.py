@@ -11,7 +11,8 @@ from collections.abc import Callable
 
 from ...model import Turnstile
 from ..common.queue_change import ClaimQueue
-from .contents import Known, QueueState
+from .contents import Known
+from .stamps import QueueState
 
 QUEUES_KEPT = 4096
 """How many queues a client caches, besides those that it needs. The least recently used one is dropped first."""

@@ -1,60 +1,113 @@
-"""Judges the times that a queue's document has from the store's clock, which may have been set back since.
+"""Decides when a claim in a document store expires: as soon as one of two things proves that its lease is over.
 
-A writer stamps the end of a lease or a tombstone by its last reading of that clock. After a step back, a client with
-an older reading would find such a stamp expired at once. So a stamp is judged only by a reading that was asked for
-after the stamp was seen: no step back can put that reading ahead of the writer's.
+* The client has *watched* it: a whole TTL has passed on its own clock since it first saw the claim's last renewal.
+* The renewal's *stamp*, the time of its write by the store's clock, is older than the TTL and the clock's skew.
+
+No step back of a clock makes either come early. A stamp is the latest time that the writer's reading allows, and it
+ends a claim only by a reading that was asked for after the stamp was seen.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
-from ..common.queue_change import QueueEntry, QueueTime
+from ...model import NEVER_S
+from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Renewal, Tombstone
 from . import timing
-from .contents import QueueState
+from .timing import DRIFT_SHARE, EXACT, JUMP_S, ROUGH, SKEW_S, Reading
+
+MOST_STAMPS = 5
+"""How many stamps one renewal has at most. Beyond that, a new one replaces the last."""
+
+HARMLESS_LAG_S = SKEW_S - 2 * JUMP_S
+"""How far one server's clock may have gone back without its stamps seeming too old to the clients of the others."""
 
 
-def needs_reading(state: QueueState, moment: QueueTime, timed: QueueState | None) -> bool:
-    """Return whether the store's clock must be read again before ``state`` is changed at ``moment``.
+class QueueState(NamedTuple):
+    """The content of a queue's document. Its times are by the client's own clock."""
 
-    That is so if a stamp seems to be over or too far ahead, and is not in ``timed``, a state of the queue that was seen
-    before the last reading.
+    queue: ClaimQueue | None
+    last_token: int = 0
+    tombstones: Mapping[str, Tombstone] = NO_TOMBSTONES
+    seen_at: float = -NEVER_S
+    """When the client read or made this state."""
+    shift_s: float = 0.0
+    """What turns the times of entering and of tombstones into the dates that are stored."""
+
+
+def end_of(renewal: Renewal, ttl_s: float, reading: Reading, now: float) -> float:
+    """Return when a claim expires, if ``reading`` is still true."""
+    # A client that saw the renewal arrive knows its age better than a rough clock does, which may be wrong.
+    if (renewal.is_witnessed and reading.clock == ROUGH) or (stamp := _stamp(renewal, reading, now)) is None:
+        return renewal.watched_at
+    return min(renewal.watched_at, stamp + ttl_s + reading.skew_s - reading.earliest(0.0))
+
+
+def judged(state: QueueState, reading: Reading, shift_s: float, now: float) -> QueueState:
+    """Return ``state`` as it is at the time ``now``, by a reading that may be newer than the state."""
+    moved_s = state.shift_s - shift_s if reading.clock == EXACT else 0.0
+    queue, tombstones = state.queue, state.tombstones
+    if queue is not None:
+        claims = dict(queue.claims)
+        for id, entry in queue.claims.items():
+            ends_at = end_of(entry.renewal, entry.claim.ttl_s, reading, now)
+            if moved_s or ends_at != entry.ends_at:
+                claims[id] = entry._replace(entered_at=entry.entered_at + moved_s, ends_at=ends_at)
+        queue = replace(queue, claims=claims)
+    if moved_s:
+        tombstones = {id: one._replace(until=one.until + moved_s) for id, one in tombstones.items()}
+    return QueueState(queue, state.last_token, tombstones, now, shift_s)
+
+
+def needs_reading(state: QueueState, reading: Reading, now: float) -> bool:
+    """Return whether a change of the judged ``state`` would rest on ``reading``, which may be outdated."""
+    if reading.clock not in (EXACT, ROUGH):
+        return False
+    for entry in _claims(state).values():
+        renewal = entry.renewal
+        if entry.ends_at <= now < renewal.watched_at:
+            return True
+        if _stamp(renewal, reading, now) is None and any(clock == reading.clock for clock, _ in renewal.stamps):
+            return True
+    return reading.clock == EXACT and any(one.until <= now for one in state.tombstones.values())
+
+
+def lacks_stamps(state: QueueState, reading: Reading, now: float) -> bool:
+    """Return whether `stamped` would add a stamp."""
+    return any(_stamp(entry.renewal, reading, now) is None for entry in _claims(state).values())
+
+
+def stamped(state: QueueState, reading: Reading, now: float) -> QueueState:
+    """Return ``state`` as it is to be written: without expired tombstones, and with a usable stamp on every claim.
+
+    Besides new renewals, those lack one that an earlier release wrote, and those from before a step back of the clock.
     """
-    for entry in _entries(state):
-        if entry.ends_at <= moment.now or _is_ahead(entry, moment):
-            seen = timed and timed.queue and timed.queue.claims.get(entry.claim.id)
-            if not seen or (seen.token, seen.renewals, seen.ends_at) != (entry.token, entry.renewals, entry.ends_at):
-                return True
-    return any(
-        one.until <= moment.now and (timed is None or timed.tombstones.get(id) != one)
-        for id, one in state.tombstones.items()
-    )
+    queue, latest = state.queue, reading.latest(now)
+    if queue is not None:
+        claims = dict(queue.claims)
+        for id, entry in queue.claims.items():
+            renewal = entry.renewal
+            if renewal.watched_at == NEVER_S:
+                # If this client's server was set back alone, clients of the others go by the time that it had before.
+                before = ((reading.clock, latest + reading.lag_s),) if reading.lag_s > HARMLESS_LAG_S else ()
+                renewal = Renewal(entry.ends_at, before, is_witnessed=True)
+            elif _stamp(renewal, reading, now) is not None:
+                continue
+            kept = () if reading.clock == EXACT else renewal.stamps[: MOST_STAMPS - 1]
+            claims[id] = entry._replace(renewal=renewal._replace(stamps=(*kept, (reading.clock, latest))))
+        queue = replace(queue, claims=claims)
+    tombstones = {id: one for id, one in state.tombstones.items() if one.until > now}
+    return state._replace(queue=queue, tombstones=tombstones or NO_TOMBSTONES)
 
 
-def corrected(state: QueueState, moment: QueueTime) -> QueueState:
-    """Return ``state`` without expired tombstones, and with no lease that ends later than a new one would.
-
-    A lease from before a step back would otherwise outlast its holder by the length of the step. If there is nothing to
-    correct, the result is ``state`` itself.
-    """
-    ahead = {
-        entry.claim.id: entry._replace(ends_at=moment.leases_from + entry.claim.ttl_s)
-        for entry in _entries(state)
-        if _is_ahead(entry, moment)
-    }
-    if ahead and state.queue is not None:
-        state = state._replace(queue=replace(state.queue, claims={**state.queue.claims, **ahead}))
-    if any(one.until <= moment.now for one in state.tombstones.values()):
-        state = state._replace(tombstones={id: one for id, one in state.tombstones.items() if one.until > moment.now})
-    return state
-
-
-def _entries(state: QueueState) -> Iterable[QueueEntry]:
-    return () if state.queue is None else state.queue.claims.values()
-
-
-def _is_ahead(entry: QueueEntry, moment: QueueTime) -> bool:
+def _stamp(renewal: Renewal, reading: Reading, now: float) -> float | None:
+    """Return the latest stamp by the clock of ``reading``, except those that it has been set back behind."""
     # The writer has added its margin for drift, and its clock may really have drifted by as much.
-    margin_s = 2 * timing.DRIFT_SHARE * timing.REFRESH_S
-    return entry.ends_at > moment.leases_from + entry.claim.ttl_s + margin_s
+    limit = reading.latest(now) + reading.skew_s + 2 * DRIFT_SHARE * timing.REFRESH_S
+    return max((at for clock, at in renewal.stamps if clock == reading.clock and at <= limit), default=None)
+
+
+def _claims(state: QueueState) -> Mapping[str, QueueEntry]:
+    return {} if state.queue is None else state.queue.claims

@@ -179,11 +179,19 @@ class DocumentStore(ABC):
         """
 
     def time(self, timeout_s: float) -> float | None:
-        """Return the database server's current time in seconds since 1970, or None if it cannot report one. All clients
-        must get the time from the same clock.
+        """Return the store's time in seconds since 1970, or None. All clients must get it from one clock.
 
-        Implementing this method is optional. With it, any client can see at once that a crashed holder's lease has
-        expired. Without it, a client must first watch the lease go unrenewed for its full duration.
+        With this optional method, every client sees a dead holder's lease expire on time. Without it or `rough_time`, a
+        machine must first watch the lease go unrenewed for its whole TTL.
+        """
+        return None
+
+    def rough_time(self, timeout_s: float) -> float | None:
+        """Return the store's time in seconds since 1970, or None. Two answers at one moment may differ by up to 25 s.
+
+        Implement this instead of `time` if the time has whole seconds, as HTTP's ``Date`` does, or comes from one of
+        several servers. Each call must ask a server. A client that has not watched a dead holder's lease then sees it
+        expire up to 30 s late.
         """
         return None
 

@@ -1,179 +1,132 @@
-"""Decides when the leases in a document store expire, using the store's clock if it has one.
+"""What a client knows of the time in a document store. `stamps` decides by it when claims expire.
 
-A store without a clock cannot say when a lease was renewed, and its clients' clocks may disagree. So each client
-notes on its own clock when it first saw the lease's latest renewal. If a full lease length passes without another
-renewal, the lease has expired.
-
-This never ends a lease too early, because the renewal happened before the client saw it.
+All times in memory are by the client's own clock. Another clock is known only by a reading of it.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from collections.abc import Callable
+from typing import NamedTuple
 
-from ...contract import TOMBSTONE_S
 from ...errors import HoldfastError
-from ..common.queue_change import QueueEntry, QueueTime, Tombstone
+from ...model import NEVER_S
+from ..common.queue_change import QueueTime
 from ..sqlite.clock import boot_id
+from .steps import Ask, Steps
 
 DRIFT_SHARE = 0.01
-"""A safety margin for clocks that run at different speeds, as a fraction of a lease's duration.
-
-Other clients wait this much longer before they treat a lease as expired. In addition, the holder stops relying on
-its lease this much earlier.
-"""
+"""By how much the speeds of two clocks may differ."""
 
 REFRESH_S = 10.0
-"""The age, in seconds, at which a client's reading of the database's clock is outdated and must be repeated."""
+"""The age at which a reading of the store's clock is repeated."""
 
-MACHINES = 4
-"""The maximum number of "first seen" timestamps that are stored with one lease, one per machine.
+SKEW_S = 25.0
+"""By how much two rough times of one moment may differ, because they have whole seconds or come from two servers."""
 
-If the database has no clock, a machine counts a lease's TTL from the moment that it first saw the lease. This limit
-keeps the stored data small.
-"""
+JUMP_S = 2.0
+"""A clock that has moved against another one by more than this was set."""
 
-
-class Timing(Protocol):
-    """An interface for deciding when the leases stored in a database expire, even if the clients' clocks
-    disagree. Times are in seconds.
-    """
-
-    @property
-    def is_stale(self) -> bool:
-        """Whether this client needs to read the storage server's clock again to keep its own estimate of
-        the server's time current.
-        """
-        ...
-
-    def moment(self) -> QueueTime:
-        """Return the current time, by the database's clock if it has one, and otherwise by this machine's. The time is
-        used to expire old leases and to start new ones.
-        """
-        ...
-
-    def shift_s(self) -> float:
-        """Return the offset in seconds between a lease's expiry time in memory and the same
-        time as saved in the database.
-
-        Add it when saving, and subtract it when loading. It is 0 if the database has its own clock. Otherwise it
-        converts the local monotonic time used in memory to wall-clock time.
-        """
-        ...
-
-    def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return when a lock's lease expires. ``fields`` is the lease's record, just read from the database.
-
-        ``known`` is our cached copy of the lease, or None. A lease that was not renewed keeps its cached expiry time.
-        Otherwise the time is read from the record, or counted from its TTL if the database has no clock.
-        """
-        ...
-
-    def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return when a tombstone, the database's record of a released lock, may be deleted.
-
-        If the database has a clock, the result is ``stored``, the expiry time saved in the tombstone.
-
-        Otherwise it is a fixed time after this client first saw the tombstone. ``known`` is the client's cached copy,
-        or None on the first read.
-        """
-        ...
-
-    def first_seen(self, entry: QueueEntry) -> tuple[tuple[str, float], ...]: ...
+EXACT, ROUGH = "time", "rough_time"
+"""The names of a store's clocks, which are those of the methods of `DocumentStore` that read them."""
 
 
-class StoreClock:
-    """An estimate of the current time on a document store's clock, extrapolated from the last
-    time that the clock was read.
-    """
+class Reading(NamedTuple):
+    """A clock showed ``told`` at some moment from ``sent`` to ``answered``, which are by the client's clock."""
 
-    # Network delay makes each reading of the database server's clock inexact. So keep a lower and an upper bound for
-    # the server's time. To allow for clock drift, the bounds move apart until the next reading.
+    clock: str
+    told: float
+    sent: float
+    answered: float
+    skew_s: float = 0.0
+    """By how much other clients' readings of this clock may differ."""
+    lag_s: float = 0.0
+    """How far this client has seen the clock go back. The store's other servers may not have followed."""
 
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
-        self._earliest = self._latest = 0.0
-        self._read_at = -REFRESH_S
+    def earliest(self, now: float) -> float:
+        return self.told + now - self.answered
 
-    @property
-    def is_stale(self) -> bool:
-        return self._clock() - self._read_at >= REFRESH_S
-
-    def set(self, told: float, sent: float) -> None:
-        """Update this estimate of the database server's time with a new reading.
-
-        ``told`` is the time that the server reported. ``sent`` is when this client asked for it, by its own clock.
-        """
-        self._read_at = self._clock()
-        self._earliest, self._latest = told - self._read_at, told - sent
-
-    def moment(self) -> QueueTime:
-        now = self._clock()
-        drift_s = DRIFT_SHARE * (now - self._read_at)
-        latest = now + self._latest + drift_s
-        return QueueTime(now + self._earliest - drift_s, latest, latest * 1e6)
-
-    def shift_s(self) -> float:
-        return 0.0
-
-    def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        return float(fields["ends"])
-
-    def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        return stored
-
-    def first_seen(self, entry: QueueEntry) -> tuple[tuple[str, float], ...]:
-        return ()
+    def latest(self, now: float) -> float:
+        return self.told + (now - self.sent) * (1 + DRIFT_SHARE)
 
 
-class ObservedTime:
-    """Decides when leases expire by using this machine's clock, for databases that cannot report the time.
-
-    Each time this machine sees a lease renewed, it restarts a countdown of the lease's TTL. The lease has
-    expired when the countdown ends.
-    """
-
-    is_stale = False
+class Timing:
+    """One client's clocks, and its last reading of the store's."""
 
     def __init__(self, clock: Callable[[], float], wall: Callable[[], float], machine: str) -> None:
-        self._clock = clock
+        self.now = clock
         self._wall = wall
-        # An id for this machine, valid until it reboots. A lease expires one TTL after any process with
-        # this id first saw its latest renewal. If each process counted alone, one that exits within the TTL
-        # would never see a lease expire.
         self._machine = machine
+        self._methods: tuple[str, ...] = (EXACT, ROUGH)
+        self._reading: Reading | None = None
+        self._asked_at = -NEVER_S
+        self._booted_at = 0.0
 
-    def moment(self) -> QueueTime:
-        now = self._clock()
-        return QueueTime(now, now, self._wall() * 1e6)
+    @property
+    def is_exact(self) -> bool:
+        """Whether the store tells its exact time."""
+        reading = self._reading
+        return reading is not None and reading.clock == EXACT
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the store's clock must be read again. After a suspension, only the wall clock may show that."""
+        now = self.now()
+        is_old = now - self._asked_at >= REFRESH_S or abs(self._wall() - now - self._booted_at) > JUMP_S
+        return is_old and bool(self._methods)
+
+    def read(self, ask: Ask) -> Steps[None]:
+        """Read the store's clock. The first call finds out which kind it has, if any."""
+        sent, booted_at, reading = self.now(), self._wall() - self.now(), None
+        for method in self._methods:
+            if (told := (yield from ask(method))) is not None:
+                reading = Reading(method, told, sent, self.now(), SKEW_S * (method == ROUGH))
+                break
+        if sent < self._asked_at:
+            return  # the clock may have been set back before the newer reading
+        if self._asked_at == -NEVER_S:
+            self._methods = () if reading is None else (reading.clock,)
+        if reading is not None and reading.clock == ROUGH and self._reading is not None:
+            reading = reading._replace(lag_s=_lag_s(self._reading, reading))
+        self._reading, self._asked_at, self._booted_at = reading, sent, booted_at
+
+    def reading(self) -> Reading:
+        """Return the last reading of the store's clock. If the store has none, this machine's stands in for it."""
+        if (reading := self._reading) is not None:
+            return reading
+        now = self.now()
+        # Machines from one snapshot have the same id. They differ in how long ago they seem to have started.
+        return Reading(f"{self._machine}@{self._wall() - now:.2f}", now, now, now, 0.01)
 
     def shift_s(self) -> float:
-        return self._wall() - self._clock()
+        """Return what turns a time in memory into a date: by the store's clock if it is exact, else by our own."""
+        reading = self._reading
+        return reading.earliest(0.0) if reading is not None and reading.clock == EXACT else self._wall() - self.now()
 
-    def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        if known is not None and (known.token, known.renewals) == (fields["token"], fields.get("renewals", 0)):
-            return known.ends_at
-        seen = dict(fields.get("seen", ())).get(self._machine, self._clock())
-        return float(min(seen, self._clock()) + fields["ttl"] * (1 + DRIFT_SHARE))
+    def moment(self) -> QueueTime:
+        """Return the present time, and the date for a new token."""
+        now, reading, date = self.now(), self._reading, self._wall()
+        if reading is not None:
+            # A rough time is too coarse to order tokens, but it limits the harm of a wall clock that is late.
+            latest = reading.latest(now)
+            date = latest if reading.clock == EXACT else max(date, latest - SKEW_S)
+        return QueueTime(now, date * 1e6)
 
-    def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        return self._clock() + TOMBSTONE_S if known is None else known.until
 
-    def first_seen(self, entry: QueueEntry) -> tuple[tuple[str, float], ...]:
-        if len(entry.first_seen) >= MACHINES or any(machine == self._machine for machine, _ in entry.first_seen):
-            return entry.first_seen
-        return (*entry.first_seen, (self._machine, entry.ends_at - entry.claim.ttl_s * (1 + DRIFT_SHARE)))
+def _lag_s(before: Reading, reading: Reading) -> float:
+    """Return how far the clock is behind its earlier readings, counting only steps that no drift or delay explains."""
+    now = reading.answered
+    blur_s = JUMP_S + DRIFT_SHARE * (now - before.sent) + (before.answered - before.sent) + (now - reading.sent)
+    back_s = before.earliest(now) - reading.told
+    return max(0.0, before.lag_s + back_s) if abs(back_s) > blur_s else before.lag_s
 
 
 def machine_id() -> str:
     """Return an id of this machine that changes when the machine restarts."""
     if sys.platform == "linux":
         try:
-            # Include the time namespace in the id, because a container with a time namespace of its
-            # own has a different clock.
+            # A container with a time namespace of its own has another clock.
             return f"{boot_id()[:18]}{os.readlink('/proc/self/ns/time').removeprefix('time:')}"
         except (OSError, HoldfastError):
             pass

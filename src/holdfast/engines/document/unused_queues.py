@@ -11,13 +11,14 @@ from typing import Any, NamedTuple
 from ...contract import TOMBSTONE_S
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import NEVER_S
-from .contents import Known, QueueState
+from .contents import Known
 from .documents import Documents
+from .stamps import QueueState
 from .steps import Steps
 from .timing import DRIFT_SHARE
 
 REST_S = 1.0
-"""How many seconds a queue stays empty before it is deleted, in a store that tells its time."""
+"""How many seconds a queue stays empty before it is deleted, in a store that tells its exact time."""
 
 REST_WITHOUT_CLOCK_S = 3600.0
 """The same in other stores. There a queue is created together with its first token, so tokens rise only if that write
@@ -60,11 +61,10 @@ class UnusedQueues:
         if state is None or state.queue is not None:
             return
         documents = self._documents
-        rest_s = REST_S if documents.has_clock else REST_WITHOUT_CLOCK_S
+        rest_s = REST_S if documents.timing.is_exact else REST_WITHOUT_CLOCK_S
         # A token that is ahead of the clock stays until the clock has passed it. Earlier releases do not read the
         # floor, and one client's wrong clock should not raise the tokens of all names.
-        moment = documents.timing.moment()
-        now_us = moment.now * 1e6 if documents.has_clock else moment.token_us
+        now_us = (self._clock() + documents.timing.shift_s()) * 1e6
         ahead_s = max(0.0, state.last_token - max(now_us, documents.floor.token)) / 1e6
         wait_s = max(rest_s + ahead_s, TOMBSTONE_S * bool(state.tombstones), CREATING_S * (not state.last_token))
         due = self._clock() + wait_s * (1 + DRIFT_SHARE)

@@ -23,6 +23,7 @@ from botocore.exceptions import (  # pyright: ignore[reportMissingTypeStubs]
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.urls import parse_options
 from ..store import Throttled
+from .http_date import seconds_of
 
 TIMEOUTS_S = (2, 8, 32)
 """The available timeouts for AWS requests, in seconds. boto3 sets a timeout per client and not per call, so each of
@@ -177,6 +178,11 @@ def code_of(error: Exception) -> str:
     """Return the code by which AWS names an error."""
     response: dict[str, Any] = getattr(error, "response", None) or {}
     return str(response.get("Error", {}).get("Code", ""))
+
+
+def time_of(reply: Mapping[str, Any]) -> float | None:
+    """Return the server's time when it sent a reply."""
+    return seconds_of(reply.get("ResponseMetadata", {}).get("HTTPHeaders", {}).get("date"))
 
 
 ERRORS = (BotoCoreError, ClientError)

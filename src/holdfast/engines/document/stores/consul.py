@@ -18,7 +18,9 @@ from ...common.connection_pool import ConnectionPool
 from ...common.facts import ServerAccess
 from ...common.tls import reason
 from ...common.urls import is_host, parse_options
+from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled
+from .http_date import seconds_of
 from .kubernetes.access import ClusterAccess
 from .kubernetes.api import ApiConnection
 
@@ -91,18 +93,23 @@ class ConsulStore(DocumentStore):
         keys = (str(key).removeprefix(self._folder) for key in found or ())
         return sorted(key for key in keys if key > after)
 
+    def rough_time(self, timeout_s: float) -> float | None:
+        return seconds_of(self._get(LAYOUT_KEY, {}, timeout_s)[0].get("Date"))
+
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
         until = monotonic() + timeout_s
-        index, found = self._get(key, {}, REPLY_S, waits=True)
+        headers, found = self._get(key, {}, REPLY_S, waits=True)
         while _version(found) == version and (left_s := until - monotonic()) > 0:
-            options = {"index": index, "wait": f"{left_s:.3f}s"}
-            index, found = self._get(key, options, left_s * 17 / 16 + REPLY_S, waits=True)
+            options = {"index": headers.get("X-Consul-Index", "0"), "wait": f"{left_s:.3f}s"}
+            headers, found = self._get(key, options, left_s * 17 / 16 + REPLY_S, waits=True)
         return _document(found)
 
     # The following methods send the HTTP requests to Consul.
 
-    def _get(self, key: str, options: Mapping[str, str], timeout_s: float, *, waits: bool = False) -> tuple[str, Any]:
-        """Read ``key`` from Consul, and return the pair (value of the X-Consul-Index header, parsed JSON reply).
+    def _get(
+        self, key: str, options: Mapping[str, str], timeout_s: float, *, waits: bool = False
+    ) -> tuple[HTTPMessage, Any]:
+        """Read ``key`` from Consul, and return the reply's headers and its parsed JSON.
 
         The parsed reply is None if the key does not exist.
         """
@@ -110,7 +117,7 @@ class ConsulStore(DocumentStore):
         status, headers, data = self._send("GET", path, None, timeout_s, waits=waits)
         if status not in (200, 404):
             raise self._error(status, data, is_write=False)
-        return headers.get("X-Consul-Index", "0"), json.loads(data) if status == 200 else None
+        return headers, json.loads(data) if status == 200 else None
 
     def _transact(self, operation: dict[str, Any], timeout_s: float) -> Any:
         """Execute one key-value operation as a Consul transaction, and return its results.

@@ -13,6 +13,7 @@ from ....errors import Misuse, shown
 from ....messages import get_logger
 from ...common.facts import ServerAccess
 from ..cleaning import keep_s
+from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore
 from . import aws
 
@@ -131,6 +132,9 @@ class DynamoStore(DocumentStore):
             if "LastEvaluatedKey" in reply:
                 complete = min(complete, reply["LastEvaluatedKey"]["name"]["S"])
         return sorted(key for key in found if after < key <= complete)
+
+    def rough_time(self, timeout_s: float) -> float | None:
+        return aws.time_of(self._call("get_item", timeout_s, Key=_key(LAYOUT_KEY)))
 
     # The following helpers send the requests to DynamoDB.
 

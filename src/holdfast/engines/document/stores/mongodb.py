@@ -2,9 +2,6 @@
 
 A write counts only once a majority of the replica set has it on disk, so a failover cannot undo it.
 Reads see only such writes.
-
-Leases are timed by the clients, not by the server's clock. Each member of a replica set has its own clock, and any
-member may become the primary.
 """
 
 from __future__ import annotations
@@ -13,6 +10,7 @@ import contextlib
 import hashlib
 import threading
 from collections.abc import Callable, Generator, Sequence
+from datetime import UTC
 from typing import Any
 
 import pymongo
@@ -45,6 +43,9 @@ this, so it does not time out.
 
 REFUSED = (13, 18, 8000)
 """The MongoDB error codes for a missing permission or a failed login."""
+
+NO_COMMAND = (59, 115, 303)
+"""The error codes for a command that the server lacks, as servers before 4.4.2 lack ``hello``."""
 
 
 class MongoStore(DocumentStore):
@@ -118,6 +119,17 @@ class MongoStore(DocumentStore):
         with self._call(timeout_s) as documents:
             range = {"$gt": after, "$gte": prefix, "$lt": f"{prefix}~"}
             return [found["_id"] for found in documents.find({"_id": range}, {"_id": 1}).sort("_id", 1).limit(1000)]
+
+    def rough_time(self, timeout_s: float) -> float | None:
+        """Return the primary's time. It counts as rough, since any member of a replica set may become the primary."""
+        with self._call(timeout_s) as documents:
+            try:
+                told = documents.database.command("hello").get("localTime")
+            except OperationFailure as error:
+                if error.code not in NO_COMMAND:
+                    raise
+                told = documents.database.command("isMaster").get("localTime")
+        return None if told is None else float(told.replace(tzinfo=UTC).timestamp())
 
     def _clean_up(self, documents: Any) -> None:
         """Create a TTL index on the collection ``documents``, so that MongoDB itself deletes expired documents.

@@ -14,6 +14,7 @@ from typing import Any
 
 from ....errors import Misuse, Unsupported, shown
 from ...common.facts import ServerAccess
+from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled
 from . import aws
 
@@ -141,6 +142,16 @@ class S3Store(DocumentStore):
                 return keys
             start = objects[-1]["Key"]
 
+    def rough_time(self, timeout_s: float) -> float | None:
+        try:
+            reply = self._call("get_object", timeout_s, Key=self._prefix + LAYOUT_KEY)
+            reply["Body"].read()  # so that the connection can be used again
+        except _NoObjectError as missing:
+            (reply,) = missing.args
+        except aws.ERRORS as error:
+            raise aws.converted(error, self._where, RIGHTS, writes=False) from error
+        return aws.time_of(reply)
+
     def _call(self, method: str, timeout_s: float, *, writes: bool = False, **arguments: Any) -> Any:
         try:
             return self._clients.call(method, timeout_s, Bucket=self.bucket, **arguments)
@@ -149,7 +160,7 @@ class S3Store(DocumentStore):
             if code in aws.CONDITION_FAILED:
                 raise _ConditionFailedError from None
             if code in ("NoSuchKey", "404"):
-                raise _NoObjectError from None
+                raise _NoObjectError(getattr(error, "response", {})) from None
             if code == "ConditionalRequestConflict":  # another request for this object was being executed
                 raise Throttled(f"{self._where}: {error}", 0.05) from None
             if code == "NoSuchBucket":
@@ -169,4 +180,4 @@ class _ConditionFailedError(Exception):
 
 
 class _NoObjectError(Exception):
-    """Raised when the requested object does not exist in the S3 bucket."""
+    """Raised when the requested object does not exist in the S3 bucket. Its argument is the reply."""

@@ -38,10 +38,11 @@ RULE = f'{{apiGroups: ["coordination.k8s.io"], resources: ["leases"], verbs: [{"
 
 
 class ApiReply(NamedTuple):
-    """The status and the content of an HTTP reply."""
+    """The status, the content and the ``Date`` header of an HTTP reply."""
 
     status: int
     content: dict[str, Any]
+    date: str | None
 
 
 class ApiServer:
@@ -82,7 +83,7 @@ class ApiServer:
             status, headers, data = self._exchange(method, path, body, accept, until)
         content = parsed(data)
         if status in (200, 201, 404, 409):
-            return ApiReply(status, content)
+            return ApiReply(status, content, headers.get("Date"))
         raise self.error(status, content, headers.get("Retry-After"), is_write=method != "GET")
 
     def _exchange(

@@ -15,7 +15,9 @@ from .....clock import monotonic
 from .....errors import Misuse, shown
 from ....common.facts import ServerAccess
 from ....common.urls import parse_options
+from ...names import LAYOUT_KEY
 from ...store import Document, DocumentStore, DocumentWatch
+from ..http_date import seconds_of
 from .access import ClientAccess, ClusterAccess, PodAccess
 from .api import ApiServer
 from .kubeconfig import KubeconfigAccess
@@ -97,6 +99,9 @@ class KubernetesStore(DocumentStore):
             keys = sorted(name for name in names if name.startswith(prefix))
             self._listing = prefix, monotonic(), keys
         return [key for key in keys if key > after][:1000]
+
+    def rough_time(self, timeout_s: float) -> float | None:
+        return seconds_of(self.api.request("GET", f"{self._path}/{PREFIX}{LAYOUT_KEY}", None, timeout_s).date)
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
         return LeaseWatch(self.api, self._path, report)
