@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import signal
 from collections.abc import Callable, Iterator
@@ -15,6 +16,8 @@ from observer import Observer
 from peer import Peer
 from zookeeper_live import Waiter
 
+import holdfast
+from holdfast.engines.document import links, timing
 from holdfast.errors import LeaseLost, StaleToken, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.consul import ConsulServer
@@ -95,6 +98,24 @@ def test_after_a_killed_holder_the_next_enters_with_a_higher_token(
     token = holder.do("acquire", "x", SHORT_S)
     holder.signal(signal.SIGKILL)
     assert connect(url).lock("x").acquire(timeout_s=60).token > token
+
+
+def test_a_new_machine_gets_a_killed_holders_lock_at_its_first_try(
+    url: str, connect: Connect, start_peer: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(timing, "SKEW_S", 1.0)  # one server has one clock
+    machines = map(str, itertools.count())
+    monkeypatch.setattr(links, "machine_id", lambda: next(machines))
+    holder = start_peer(url)
+    token = holder.do("acquire", "x", SHORT_S)
+    holder.signal(signal.SIGKILL)
+
+    def is_acquired() -> bool:
+        with holdfast.connect(url, patience_s=60) as client:
+            lease = client.lock("x").try_acquire()
+            return lease is not None and lease.token > token
+
+    eventually(is_acquired, 60)
 
 
 def test_a_killed_waiter_holds_up_those_behind_it_only_until_its_lease_ends(

@@ -12,7 +12,7 @@ import pytest
 from document_clients import LOCK, FaultyStore, Machine
 
 from holdfast.contract import TOMBSTONE_S
-from holdfast.engines.document.names import LAYOUT_KEY
+from holdfast.engines.document.names import LAYOUT_KEY, key_of
 from holdfast.engines.document.stores.http_date import seconds_of
 from holdfast.engines.document.timing import EXACT, ROUGH
 from holdfast.engines.document.unused_queues import REST_WITHOUT_CLOCK_S, RETRY_S
@@ -148,6 +148,21 @@ def test_a_step_forward_of_a_rough_clock_gives_no_lock_to_a_client_that_sees_it_
         assert holder.renew("a") is State.ADMITTED
         with store.through_server(3600):
             assert waiter.renew("b") is State.WAITING
+
+
+@pytest.mark.parametrize(("clock", "seen"), [(EXACT, {}), (ROUGH, {"seen": [["a boot id[4026531834]", 12.5]]})])
+def test_a_claim_of_an_earlier_release_is_kept_while_it_lasts_and_then_passed(clock: str, seen: dict[str, Any]) -> None:
+    """Without an exact clock, its "ends" is by the wall clock of its writer, which is late here."""
+    store, key = Fleet(clock), key_of("queue", "", LOCK.address)
+    ends = store.shows + 10 if clock == EXACT else 5.0
+    claim = {"id": "a", "token": 7, "owner": "", "inbox": "i", "weight": 1, "ttl": 10, "since": 1.0, "ends": ends}
+    head = {"layout": 1, "name": "lock:x", "writes": 1, "recent": ["w"], "token": 7, "capacity": 1, "announces": False}
+    store.write(key, json.dumps(head | {"claims": [claim | seen | {"capacity": 1, "admitted": True}]}), None, 1.0)
+    assert store.machine().enter("b", nowait=True) is State.BUSY
+    (stored,) = json.loads(store.read(key, 1.0).text)["claims"]
+    assert stored["ends"] == ends if clock == EXACT else stored["seen"][:1] == seen["seen"]
+    store.let_pass(40)
+    assert store.machine().enter("c", nowait=True) is State.ADMITTED
 
 
 @pytest.mark.parametrize("date", [None, "", "soon", "Sat, 99 Foo 2026 07:00:00 GMT", "1 Jan 99999999999 00:00 GMT"])
