@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 from unittest import mock
 
@@ -38,9 +39,16 @@ def test_a_forked_child_abandons_its_connections_and_does_not_close_them() -> No
     assert connect.return_value.method_calls == [mock.call.abandon()]
 
 
+def test_the_agents_clock_can_be_left_out(consul_url: str) -> None:
+    for query, tells_time in (("", True), ("?clock=no", False)):
+        with contextlib.closing(ConsulStore(consul_url + query)) as store:
+            assert (store.rough_time(60) is not None) is tells_time
+
+
 @pytest.mark.parametrize(
     ("url", "says"),
     [
+        ("consul://h?clock=off", "must be yes or no"),
         ("consul://:to/ken@h", "in a token write"),
         ("consul://h:99999", "host or port"),
         ("consul://", "host or port"),

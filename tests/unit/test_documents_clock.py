@@ -11,7 +11,11 @@ from typing import Any
 import pytest
 from document_clients import LOCK, FaultyStore, Machine
 
+from holdfast.clock import wall
 from holdfast.contract import TOMBSTONE_S
+from holdfast.doctor.document import judge
+from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.health import read_facts
 from holdfast.engines.document.names import LAYOUT_KEY, key_of
 from holdfast.engines.document.stores.http_date import seconds_of
 from holdfast.engines.document.timing import EXACT, ROUGH
@@ -163,6 +167,13 @@ def test_a_claim_of_an_earlier_release_is_kept_while_it_lasts_and_then_passed(cl
     assert stored["ends"] == ends if clock == EXACT else stored["seen"][:1] == seen["seen"]
     store.let_pass(40)
     assert store.machine().enter("c", nowait=True) is State.ADMITTED
+
+
+@pytest.mark.parametrize(("clock", "off_s", "level"), [(ROUGH, 0, "fine"), (ROUGH, 60, "risky"), ("", 0, "note")])
+def test_the_doctor_warns_of_a_rough_clock_that_is_far_off(clock: str, off_s: float, level: str) -> None:
+    store = Fleet(clock)
+    store.shows = wall() + off_s
+    assert [finding.level for finding in judge(read_facts(DocumentEngine(store), 10.0, 0.0))] == [level]
 
 
 @pytest.mark.parametrize("date", [None, "", "soon", "Sat, 99 Foo 2026 07:00:00 GMT", "1 Jan 99999999999 00:00 GMT"])

@@ -24,7 +24,7 @@ from .http_date import seconds_of
 from .kubernetes.access import ClusterAccess
 from .kubernetes.api import ApiConnection
 
-OPTIONS = ("ca", "cert", "key", "verify")
+OPTIONS = ("ca", "cert", "key", "verify", "clock")
 
 MAX_CONNECTIONS = 8
 """The maximum number of pooled connections to Consul per process. Blocking queries, which wait for a key to
@@ -42,7 +42,8 @@ RIGHTS = 'a policy with key_prefix "{}" {{ policy = "write" }}'
 class ConsulStore(DocumentStore):
     """A store that keeps holdfast's locks and values in Consul's key-value store, each as JSON under its own key.
 
-    ``url`` has the form ``consul://:TOKEN@host:8500/folder``. Use ``consuls://`` for TLS.
+    ``url`` has the form ``consul://:TOKEN@host:8500/folder``. Use ``consuls://`` for TLS, and add ``?clock=no`` if
+    the agents' clocks may differ by 24 s or more.
     """
 
     name = "consul"
@@ -51,7 +52,7 @@ class ConsulStore(DocumentStore):
     waits = True
 
     def __init__(self, url: str) -> None:
-        self._access, self._folder = _parse(url)
+        self._access, self._folder, self._tells_time = _parse(url)
         self._where = self._access.server
         self._pool = self._new_pool()
         self._waiting: set[ApiConnection] = set()
@@ -94,7 +95,7 @@ class ConsulStore(DocumentStore):
         return sorted(key for key in keys if key > after)
 
     def rough_time(self, timeout_s: float) -> float | None:
-        return seconds_of(self._get(LAYOUT_KEY, {}, timeout_s)[0].get("Date"))
+        return seconds_of(self._get(LAYOUT_KEY, {}, timeout_s)[0].get("Date")) if self._tells_time else None
 
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
         until = monotonic() + timeout_s
@@ -223,15 +224,17 @@ class _ConsulAccess(ClusterAccess):
         return context
 
 
-def _parse(url: str) -> tuple[_ConsulAccess, str]:
-    """Parse a ``consul://`` URL. Return the Consul agent's address and credentials, and the
-    prefix for holdfast's keys.
+def _parse(url: str) -> tuple[_ConsulAccess, str, bool]:
+    """Parse a ``consul://`` URL. Return the Consul agent's address and credentials, the prefix for holdfast's keys,
+    and whether the agent's clock is used.
     """
     address, _, query = url.partition("?")
     scheme, _, rest = address.partition("://")
     options = parse_options(query, may_be_empty=False)
     if unknown := sorted(set(options) - set(OPTIONS)):
         raise Misuse(f"a consul:// URL has no option {shown(unknown[0])}; known: {', '.join(OPTIONS)}")
+    if (clock := options.pop("clock", "yes")) not in ("yes", "no"):
+        raise Misuse(f"the URL option clock= must be yes or no, not {shown(clock)}")
     if options and scheme == "consul":
         raise Misuse(f"the URL option {next(iter(options))}= is for TLS only: write consuls:// instead of consul://")
     if options.get("verify", "yes") not in ("yes", "no"):
@@ -251,4 +254,4 @@ def _parse(url: str) -> tuple[_ConsulAccess, str]:
     host = f"[{host}]" if ":" in host else host
     server = f"{'https' if scheme == 'consuls' else 'http'}://{host}:{port}"
     folder = unquote(folder).strip("/") or "holdfast"
-    return _ConsulAccess(server, unquote(login.partition(":")[2] or login), options), f"{folder}/"
+    return _ConsulAccess(server, unquote(login.partition(":")[2] or login), options), f"{folder}/", clock == "yes"
