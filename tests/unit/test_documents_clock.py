@@ -173,7 +173,7 @@ def test_a_claim_of_an_earlier_release_is_kept_while_it_lasts_and_then_passed(cl
 def test_the_doctor_warns_of_a_rough_clock_that_is_far_off(clock: str, off_s: float, level: str) -> None:
     store = Fleet(clock)
     store.shows = wall() + off_s
-    assert [finding.level for finding in judge(read_facts(DocumentEngine(store), 10.0, 0.0))] == [level]
+    assert [finding.severity for finding in judge(read_facts(DocumentEngine(store), 10.0, 0.0))] == [level]
 
 
 @pytest.mark.parametrize("date", [None, "", "soon", "Sat, 99 Foo 2026 07:00:00 GMT", "1 Jan 99999999999 00:00 GMT"])
