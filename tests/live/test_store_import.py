@@ -12,8 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner, Result
 
 import holdfast
+from holdfast.cli import store_data
 from holdfast.clock import wall
 from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers.redis import RedisServer
@@ -41,6 +43,8 @@ def test_an_export_has_the_same_items_when_it_is_read() -> None:
         ),
         (lambda lines: [*lines[:2], *lines[3:]], "it has 2 keys, but the line with the expected total says 3"),
         (lambda lines: [b'{"holdfast_store_export": 2}', *lines[1:]], "written by a newer release.*is layout 2,"),
+        (lambda lines: [b'{"holdfast_store_export": "x"}', *lines[1:]], "first line of this export is damaged"),
+        (lambda lines: [b'{"holdfast_store_export": 0}', *lines[1:]], "first line of this export is damaged"),
         (lambda lines: [*lines[:1], b"user:7", *lines[1:]], "line 2 is not in the format that `holdfast store export`"),
         (
             lambda lines: [*lines[:1], b'{"key": "k"}', *lines[1:]],
@@ -205,6 +209,51 @@ def test_the_command_lists_exports_and_imports(old: Any, server: RedisServer, no
     assert run("import", "s", "-", input=b"no export").returncode == 2
     old.rpush("list", b"v")
     assert run("import", "s", server.url).returncode == 1
+
+
+def test_an_expiry_in_milliseconds_is_refused_but_an_endless_one_is_exported_and_read(
+    old: Any, store: holdfast.ShardedStore, source: RedisSource
+) -> None:
+    with pytest.raises(Misuse, match="looks like milliseconds"):
+        store.restore(dump.from_lines([b'{"key": "k", "value": "v", "expires_at": 1900000000000}', b'{"keys": 1}']))
+    old.set("endless", b"v", ex=10**12)
+    import_redis(store, source)
+    assert store.restore(store.export(), dry_run=True).expired == 0
+    assert store.keys() == [b"endless"]
+
+
+def test_a_deletion_of_all_imported_keys_has_to_be_confirmed(
+    old: Any, server: RedisServer, nodes: list[str], store: holdfast.ShardedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run(url: str, *more: str, answer: str | None = None) -> Result:
+        monkeypatch.setattr(store_data, "at_a_terminal", lambda: answer is not None)
+        arguments = ["new", url, "--delete", *more, *(f"--node={node}" for node in nodes), "--engine=memory://"]
+        return CliRunner().invoke(store_data.import_, arguments, input=answer)
+
+    old.mset({"a": b"v", "b": b"v", "c": b"v", "other": b"v"})
+    old.move("other", 1)
+    assert run(server.url).exit_code == 0
+    mistyped, empty = (f"redis://127.0.0.1:{server.port}/{number}" for number in (1, 2))
+    for url in (mistyped, empty):
+        assert "lacks 3 of the 3 keys" in str(run(url).exception)
+    old.delete("a", "b")
+    assert "lacks 2 of the 3 keys" in run(server.url, answer="n\n").output
+    assert store.keys() == [b"a", b"b", b"c"]
+    assert (run(server.url).exit_code, store.keys()) == (0, [b"c"]), "a script with a real source needs no terminal"
+    assert (run(mistyped, answer="y\n").exit_code, store.keys()) == (0, [b"other"])
+    assert (run(empty, "--yes").exit_code, store.keys()) == (0, [])
+
+
+def test_a_source_that_is_emptied_during_the_import_is_noticed(
+    old: Any, store: holdfast.ShardedStore, source: RedisSource
+) -> None:
+    def refuse(gone: int, imported: int) -> bool:
+        raise Misuse(f"{gone} of {imported}")
+
+    old.mset({"a": b"v", "b": b"v"})
+    with pytest.raises(Misuse, match="2 of 2"):
+        import_redis(store, source, delete=True, told=lambda _: old.flushall(), confirm=refuse)
+    assert store.count() == 2
 
 
 def test_nothing_is_read_before_the_file_is_known(store: holdfast.ShardedStore) -> None:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
@@ -12,9 +15,10 @@ import pytest
 import holdfast
 from holdfast.errors import Unavailable
 from holdfast.lab.servers import eventually
-from holdfast.lab.servers.quorum import QuorumServers
+from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.admin import StoreAdmin
+from holdfast.store.data.map import StoreMap
 
 pytestmark = pytest.mark.live
 
@@ -180,3 +184,40 @@ def test_a_repair_fills_a_node_where_no_client_stays(
     admin.repair()
     assert states(admin) == ["serving"] * 3
     assert has(nodes.servers[0]) == len(KEYS)
+
+
+@pytest.mark.slow
+def test_a_server_that_syncs_is_caught_up_after_a_restart_and_filled_after_a_snapshot(tmp_path: Path) -> None:
+    """No client runs in the background, so each state stays until the test ends it."""
+    with QuorumServers(tmp_path, *SYNCED, count=3) as nodes:
+        first, _, last = nodes.servers
+        admin = StoreAdmin(None, "store", map=StoreMap.static(urls(nodes)))
+        with holdfast.ShardedStore(urls(nodes), within_s=20.0, keep=False) as store:
+            store.get("any")
+            first.kill()
+            snapshot = shutil.copytree(first.folder, tmp_path / "snapshot")
+            store.set_many(dict.fromkeys(KEYS, b"x"))
+        first.start()
+        assert (states(admin), has(first)) == (["behind", "serving", "serving"], 0)
+        assert (admin.wait(PATIENCE_S), has(first)) == (True, len(KEYS))
+
+        def beat() -> bytes:
+            admin.status()
+            return last.command("HGET", "holdfast:store:store:beats", "n0")
+
+        earlier = beat()
+        eventually(lambda: beat() != earlier, PATIENCE_S)
+        for declared in (False, True):
+            first.kill()
+            shutil.rmtree(first.folder)
+            shutil.copytree(snapshot, first.folder)
+            if declared:
+                for server in nodes.servers[1:]:
+                    server.command("HDEL", "holdfast:store:store:beats", "n0")  # so that only the command can tell
+                with RedisServer(first.folder, *SYNCED) as hidden:
+                    options = [f"--node={name}={url}" for name, url in urls(nodes).items()]
+                    command = ["store", "restored", "store", "n0", "--at", hidden.url, "--engine=memory://", *options]
+                    subprocess.run([sys.executable, "-m", "holdfast", *command], check=True)
+            first.start()
+            assert states(admin) == ["empty", "serving", "serving"]
+            assert (admin.wait(PATIENCE_S), has(first)) == (True, len(KEYS))

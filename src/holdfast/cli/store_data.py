@@ -28,6 +28,7 @@ from ..text_input import input_lines
 from .engine_options import looking_options
 from .output import printable, say
 from .parameters import FILE
+from .questions import at_a_terminal
 from .store_options import static_nodes
 from .verbs import Verb
 
@@ -143,8 +144,11 @@ def export(store: ShardedStore, prefix: str) -> None:
     is_flag=True,
     help="When importing from a Redis server, also delete previously imported keys that the server no longer has.",
 )
+@click.option("--yes", is_flag=True, help="With --delete, do not ask before most or all imported keys are deleted.")
 @functools.partial(_with_store, creates=True)
-def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool) -> None:
+def import_(
+    store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool, yes: bool
+) -> None:
     """Import keys, with their values and TTLs, into a store.
 
     SOURCE is a file written by `holdfast store export`, - for stdin, or a Redis URL such as redis://host. To read that
@@ -155,6 +159,9 @@ def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, pref
     A Redis server can stay in use during the import. Its keys of type string are copied, and then compared with the
     copies. Keys of other types are listed but not copied. The exit code is 1 if there are such keys, or if values were
     still changing at the end.
+
+    If --delete would remove most imported keys, as with an empty or mistyped source, the command asks first. Without a
+    terminal it goes on if the source has any of them, and otherwise changes nothing and exits with 2.
     """
     if "://" in source or source.startswith(("file:", "env:")):
         url = read_url(source)
@@ -162,7 +169,7 @@ def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, pref
             raise Misuse(
                 f"cannot import from {url!r}: the source must be a file, or a Redis server given as redis://host"
             )
-        if not _import_redis(store, url, prefix, replace=replace, dry_run=dry_run, delete=delete):
+        if not _import_redis(store, url, prefix, replace=replace, dry_run=dry_run, delete=delete, yes=yes):
             sys.exit(1)
         return
     if prefix or delete:
@@ -186,7 +193,7 @@ def _stream(source: str) -> Generator[BufferedIOBase]:
 
 
 def _import_redis(
-    store: ShardedStore, url: SecretUrl, prefix: str, *, replace: bool, dry_run: bool, delete: bool
+    store: ShardedStore, url: SecretUrl, prefix: str, *, replace: bool, dry_run: bool, delete: bool, yes: bool
 ) -> bool:
     """Copy all keys of type string from a Redis server into a store. Return whether every key was copied."""
     try:
@@ -206,7 +213,10 @@ def _import_redis(
             say(f"import from Redis: {progress.keys:,} of {progress.of:,} keys have been {what} so far")
 
     with closing(RedisSource(url, prefix.encode())) as source:
-        report = import_redis(store, source, replace=replace, delete=delete, dry_run=dry_run, told=tell)
+        confirm = None if yes else functools.partial(_confirm_deletion, url)
+        report = import_redis(
+            store, source, replace=replace, delete=delete, dry_run=dry_run, told=tell, confirm=confirm
+        )
         unread = source.unread()
     say(_as_text(report.first, dry_run))
     for kind, (count, names) in report.left_out.items():
@@ -235,6 +245,19 @@ def _import_redis(
             "server are in the store; keys reported as left out are not"
         )
     return report.complete
+
+
+def _confirm_deletion(url: SecretUrl, gone: int, imported: int) -> bool:
+    """Ask whether to delete most imported keys, and return whether the user was asked. Raise to stop the import."""
+    lacks = f"the source {url} lacks {gone:,} of the {imported:,} keys that were imported into the store"
+    if at_a_terminal():
+        return click.confirm(printable(f"{lacks}. Delete them from the store?"), abort=True, err=True)
+    if gone == imported:
+        raise Misuse(
+            f"nothing was deleted, since {lacks}: check the URL and the number of its database, or give --yes to "
+            "delete them all"
+        )
+    return False
 
 
 def _as_text(done: Restored, dry_run: bool) -> str:

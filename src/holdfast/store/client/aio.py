@@ -244,13 +244,14 @@ class ShardedStore(AsyncStoreBase):
     async def keys(self, prefix: Key = b"") -> list[bytes]:
         """Return the keys that begin with ``prefix``, sorted.
 
-        The time that this takes grows with the number of these keys. For very many keys, use `scan` instead.
+        There is no index: the time grows with the number of all keys on the nodes, however few have the prefix. The
+        memory grows with those that have it; for very many, use `scan` instead.
         """
         running = await self._open_for_scan()
         return await bulk.list_keys(running, prefix_of(prefix))
 
     async def count(self, prefix: Key = b"") -> int:
-        """Return how many keys begin with ``prefix``. This reads the names of all these keys."""
+        """Return how many keys begin with ``prefix``. Like `keys`, this goes through all keys on the nodes."""
         running = await self._open_for_scan()
         return await bulk.count_keys(running, prefix_of(prefix))
 

@@ -245,13 +245,14 @@ class ShardedStore(StoreBase):
     def keys(self, prefix: Key = b"") -> list[bytes]:
         """Return the keys that begin with ``prefix``, sorted.
 
-        The time that this takes grows with the number of these keys. For very many keys, use `scan` instead.
+        There is no index: the time grows with the number of all keys on the nodes, however few have the prefix. The
+        memory grows with those that have it; for very many, use `scan` instead.
         """
         running = self._open_for_scan()
         return drive(bulk.list_keys(running, prefix_of(prefix)))
 
     def count(self, prefix: Key = b"") -> int:
-        """Return how many keys begin with ``prefix``. This reads the names of all these keys."""
+        """Return how many keys begin with ``prefix``. Like `keys`, this goes through all keys on the nodes."""
         running = self._open_for_scan()
         return drive(bulk.count_keys(running, prefix_of(prefix)))
 

@@ -37,6 +37,9 @@ LATEST_MS = 2**52
 Redis scripts calculate with doubles. It lies about 140,000 years in the future.
 """
 
+MILLISECONDS = (1e12, 4.2e12)
+"""The times that are taken for a mistake: in milliseconds they lie in this century, in seconds 30,000 years ahead."""
+
 
 class StoredItem(NamedTuple):
     """A key with its value, and the Unix time in seconds at which it expires (None for never)."""
@@ -171,10 +174,15 @@ class Export:
         self._count = next_count(len(keys), sum(len(record.value or b"") for record in records))
         now_ms, own_s = store.now_ms(), store.time.own_s
         return [
-            StoredItem(key, value, own_s(record.expires_ms) if record.expires_ms else None)
+            StoredItem(key, value, restorable(own_s(record.expires_ms)) if record.expires_ms else None)
             for key, record in zip(keys, records, strict=True)
             if (value := record.value_at(now_ms)) is not None
         ]
+
+
+def restorable(expires_at: float) -> float:
+    """Return an expiry time that `restore` accepts, also for a value whose lifetime is practically endless."""
+    return expires_at if expires_at < MILLISECONDS[0] else LATEST_MS / 1000
 
 
 async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored:
@@ -285,6 +293,11 @@ def _checked(given: object) -> StoredItem:
     is_time = isinstance(expires_at, int | float) and not isinstance(expires_at, bool) and abs(expires_at) < 2**63
     if expires_at is not None and not is_time:
         raise Misuse(f"expires_at must be a Unix time in seconds, or None for no expiry, not {shown(expires_at)}")
+    if expires_at is not None and MILLISECONDS[0] <= expires_at < MILLISECONDS[1]:
+        raise Misuse(
+            f"expires_at of the key {shown(given[0])} is {shown(expires_at)}, which looks like milliseconds: it must "
+            "be a Unix time in seconds, so divide it by 1000"
+        )
     return StoredItem(validation.key_of(given[0]), validation.value_of(given[1]), expires_at)
 
 

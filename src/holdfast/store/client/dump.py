@@ -44,8 +44,7 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
         try:
             fields = json.loads(line)
             if number == 1 and _HEAD in fields:
-                if fields[_HEAD] != LAYOUT:
-                    raise other_layout("this export", fields[_HEAD], LAYOUT)
+                _check_layout(fields[_HEAD])
                 continue
             if "keys" in fields:
                 total = int(fields["keys"])
@@ -57,7 +56,7 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
             raise Misuse(
                 f"line {number} is not in the format that `holdfast store export` writes: {shown(line)}; a "
                 f'line must look like {{"key": "user:7", "value": "Ada"}}, with "expires_at" as a '
-                "Unix time if the value expires"
+                "Unix time in seconds if the value expires"
             ) from None
         yield item
         count += 1
@@ -65,6 +64,16 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
         raise Misuse(
             f"the export was cut off, or changed: it has {count} keys, but the line with the expected total "
             f"{'is missing' if total is None else f'says {total}'}; some keys may have been imported already"
+        )
+
+
+def _check_layout(layout: object) -> None:
+    if type(layout) is int and layout > LAYOUT:
+        raise other_layout("this export", layout, LAYOUT)
+    if layout != LAYOUT:
+        raise Misuse(
+            f"the first line of this export is damaged: it gives the layout {shown(layout)}, but must be "
+            f"{json.dumps({_HEAD: LAYOUT})}; export the store again"
         )
 
 

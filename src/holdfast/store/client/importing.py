@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from ...runtimes.threads import drive
 from .blocking import ShardedStore
-from .bulk import Restored, added, delete_copies
+from .bulk import Restored, added, delete_copies, next_page
 from .redis_source import OWN, RedisSource
+from .scan import KeyScan
 
 MOST_ROUNDS = 4
 """The maximum number of passes that an import makes over a Redis server's keys. Without a limit, it would never finish
@@ -58,6 +59,7 @@ def import_redis(
     delete: bool = False,
     dry_run: bool = False,
     told: Callable[[ImportProgress], object] = lambda progress: None,
+    confirm: Callable[[int, int], bool] | None = None,
 ) -> ImportReport:
     """Copy all string keys of the Redis server ``source`` into the key-value store ``store``, with their expiry times.
 
@@ -70,7 +72,14 @@ def import_redis(
     - ``delete``: delete keys from an earlier import if the Redis server no longer has them.
     - ``dry_run``: make only one pass, and write nothing.
     - ``told``: a callback for progress reports.
+    - ``confirm``: called before anything is written if ``delete`` would remove most imported keys, with their number
+      and that of all imported keys. It raises to stop the import. Unless it returns True, it is called again before
+      the deletion if the source has lost all those keys by then.
     """
+    agreed = not delete or dry_run
+    if confirm is not None and not agreed:
+        gone, imported = _count_gone(store, source)
+        agreed = 2 * gone > imported and confirm(gone, imported)
     first, done = None, Restored()
     left_out: dict[str, tuple[int, list[bytes]]] = {}
     for number in range(1, MOST_ROUNDS + 1):
@@ -88,7 +97,21 @@ def import_redis(
         if dry_run or (number > 1 and not done.written):
             break
     deleted = 0
+    if confirm is not None and not agreed:
+        gone, imported = _count_gone(store, source, until_one_stays=True)
+        if 0 < gone == imported:
+            confirm(gone, imported)
     if delete:
         running = store._open()  # pyright: ignore[reportPrivateUsage]
         deleted = drive(delete_copies(running, source.prefix, source.missing, dry=dry_run))
     return ImportReport(first or done, done, left_out, deleted)
+
+
+def _count_gone(store: ShardedStore, source: RedisSource, *, until_one_stays: bool = False) -> tuple[int, int]:
+    """Return how many of the store's imported keys ``source`` lacks, and how many were looked up."""
+    running = store._open()  # pyright: ignore[reportPrivateUsage]
+    scan, gone, imported = KeyScan(running, source.prefix, copied=True), 0, 0
+    while not scan.done and not (until_one_stays and gone < imported):
+        keys = [key for _, key in drive(next_page(running, scan)).keys]
+        gone, imported = gone + len(source.missing(keys)), imported + len(keys)
+    return gone, imported

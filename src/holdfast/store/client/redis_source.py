@@ -18,7 +18,7 @@ from ...secret_url import hide_variables
 from ..data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
 from ..maintenance.repair import FIRST_VALUES, ROUND_BYTES, next_count
 from ..node.packing import literal_pattern
-from .bulk import StoredItem
+from .bulk import StoredItem, restorable
 
 PAGE = 500
 """The approximate number of keys to fetch from the source Redis server in one request."""
@@ -129,7 +129,7 @@ class RedisSource:
                 page.left_out.append((key, "too large for a store"))
             else:
                 size += len(value)
-                page.items.append(StoredItem(key, value, None if ttl_ms < 0 else now_s + ttl_ms / 1000))
+                page.items.append(StoredItem(key, value, None if ttl_ms < 0 else restorable(now_s + ttl_ms / 1000)))
         if others:
             kinds = self._ask([pack("TYPE", key) for key in others])
             page.left_out.extend((key, kind.decode()) for key, kind in zip(others, kinds, strict=True))
