@@ -80,13 +80,13 @@ def _notice() -> None:
     _mutexes.clear()
 
 
-def in_child(forget: Callable[[], object]) -> None:
-    """Have ``forget`` called once in each forked child, before the child uses holdfast.
+def in_child(forget: Callable[[], object], *, first: bool = False) -> None:
+    """Have ``forget`` called once in each forked child, before the child uses holdfast: last, or ``first``.
 
     After a fork by C code, that may be long after the fork, and in any thread.
     """
     check()
-    _in_child.append(forget)
+    _in_child.insert(0 if first else len(_in_child), forget)
 
 
 def around(before: Callable[[], object], in_parent: Callable[[], object], at_once: Callable[[], object] = int) -> None:

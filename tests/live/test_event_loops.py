@@ -10,12 +10,16 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 
+import anyio
 import pytest
+import trio
+from engines import SHARED
 from observer import Observer
 
 import holdfast
-from holdfast import LeaseLost, aio
+from holdfast import LeaseLost, Misuse, aio
 from holdfast.lab.servers import eventually
 
 pytestmark = pytest.mark.live
@@ -142,3 +146,84 @@ def test_a_loop_that_ends_while_it_waits_leaves_no_place_in_the_queue(
     with holdfast.connect(url) as other, other.lock("x"):
         asyncio.run(main())  # cancels the task that waits
         assert view.waiters("x") == 0
+
+
+def watcher_ends(others: list[threading.Thread]) -> None:
+    eventually(lambda: all(one in others or one.name != "holdfast-stranded" for one in threading.enumerate()))
+
+
+@unclosed
+@pytest.mark.parametrize("engine", SHARED)
+def test_a_lease_from_one_loop_is_used_and_released_in_the_next(
+    engine: str, request: pytest.FixtureRequest, observer: Callable[[str], Observer]
+) -> None:
+    url = request.getfixturevalue(f"{engine}_url")
+    hf, before = aio.connect(url, patience_s=30), threading.enumerate()
+
+    async def begin() -> tuple[Any, Any]:
+        lease = await hf.lock("x").acquire()
+        return lease, await hf.cell("c").open(lease)
+
+    async def end(lease: Any, opened: Any) -> None:
+        await hf.ping()
+        with pytest.raises(Misuse, match="another event loop"):
+            await lease.wait_lost(0.01)
+        await opened.put(b"later")
+        await lease.release()
+        await hf.aclose()
+
+    asyncio.run(end(*asyncio.run(begin())))
+    assert observer(url).claims("x") == ()
+    watcher_ends(before)
+    gc.collect()
+
+
+@unclosed
+@pytest.mark.parametrize("library", ["asyncio", "trio"])
+def test_leases_that_end_with_their_loop_tell_their_holders_and_the_log(
+    hf: aio.Client, library: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    told: list[str] = []
+    before = threading.enumerate()
+
+    async def hold() -> None:
+        for lease in (
+            await hf.lock("x", ttl_s=2).acquire(),
+            await hf.group("g").join(ttl_s=2),
+            await hf.election("e", ttl_s=2).campaign(),
+        ):
+            lease.on_lost(lambda name=lease.name: told.append(name))
+        await hf.partitions("p", 2, ttl_s=2).join()
+
+    asyncio.run(hold()) if library == "asyncio" else trio.run(hold)
+    eventually(lambda: sorted(told) == ["e", "g", "x"])
+    eventually(lambda: "the event loop that acquired it has ended" in caplog.text)
+    watcher_ends(before)
+
+
+def test_a_cancelled_scope_of_anyio_waits_for_the_clean_up_without_spinning() -> None:
+    hf = aio.connect("memory://")
+
+    async def main() -> None:
+        with anyio.CancelScope() as scope:
+            scope.cancel()
+            await hf.session.runtime.shield(asyncio.sleep(0.1), 60)
+        await hf.aclose()
+
+    with mock.patch("asyncio.wait", wraps=asyncio.wait) as wait:
+        anyio.run(main)
+    assert wait.call_count == 1
+
+
+def test_a_client_that_is_closed_in_a_cancelled_scope_of_anyio_releases_its_leases(
+    url: str, observer: Callable[[str], Observer]
+) -> None:
+    async def main() -> None:
+        with anyio.CancelScope() as scope:
+            async with aio.connect(url) as hf:
+                for number in range(300):
+                    await hf.lock(f"x{number}", ttl_s=600).acquire()
+                scope.cancel()
+
+    anyio.run(main)
+    assert observer(url).claims("x0") == observer(url).claims("x299") == ()

@@ -129,6 +129,11 @@ while True:
     with hf.lock("y", ttl_s=600):
         pass
 """,
+    "is about to send a release": """
+hf = holdfast.connect(os.environ["ENGINE"])
+with hf.lock("x", ttl_s=600):
+    hf.session.runtime.link.call = lambda *_: ready() or time.sleep(600)
+""",
     "works in threads after its last line": """
 hf = holdfast.connect(os.environ["ENGINE"])
 def work():

@@ -23,6 +23,7 @@ from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks import ENDS, KINDS, Event
 from holdfast.hooks.event import LeaseLife
+from holdfast.lab.servers import eventually
 from holdfast.model import Claim
 from holdfast.runtimes.threads import drive
 
@@ -247,20 +248,20 @@ def test_a_task_that_is_cancelled_while_it_waits_leaves_nothing() -> None:
     assert ended(observed.events) == ["held renewed wanted handed_over", "waiting gave_up"]
 
 
-def test_what_an_event_loop_held_that_is_gone_is_told_as_lost_by_the_next() -> None:
+def test_what_an_event_loop_held_that_is_gone_is_told_as_lost() -> None:
     observed = Observed()
     hf = aio.Client(MemoryEngine(), hooks=observed.hooks)
     kept: list[Any] = []
 
     async def take(name: str) -> None:
-        kept.append(await hf.lock(name).acquire())
+        kept.append(await hf.lock(name, ttl_s=1, renew=False).acquire())
 
     async def take_and_close() -> None:
         await take("y")
         await hf.aclose()
 
     asyncio.run(take("x"))
-    assert lives(observed.events) == ["held"]
+    eventually(lambda: lives(observed.events) == ["held lost"])
     asyncio.run(take_and_close())
     assert ended(observed.events) == ["held lost", "held released"]
     observed.assert_nothing_is_left()

@@ -19,7 +19,7 @@ from apis import Api, go, held
 from lease_lives import Observed, ended, observed_run
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 from opentelemetry.trace import StatusCode
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, Counter
 from scripted import LOCK, Runtime
 
 from holdfast import AcquireTimeout, Misuse, hooks, sync
@@ -107,16 +107,17 @@ def test_waiters_are_seen_while_they_wait_and_their_waits_are_measured() -> None
     assert waits.explicit_bounds[0] == 0.0005
 
 
-def test_a_registry_takes_one_hook_which_all_clients_share() -> None:
+def test_a_notebook_may_ask_for_the_hook_again() -> None:
     registry = CollectorRegistry()
-    hook = hooks.prometheus(registry)
-    with pytest.raises(Misuse, match="pass its result to every client"):
-        hooks.prometheus(registry)
-    for _ in range(2):
-        with sync.Client(MemoryEngine(), hooks=[hook]) as hf, hf.lock("x"):
+    for label in (str.upper, None, None):
+        with sync.Client(MemoryEngine(), hooks=[hooks.prometheus(registry, label=label)]) as hf, hf.lock("x"):
             pass
     labels = {"engine": "memory", "kind": "lock", "event": "held"}
     assert registry.get_sample_value("holdfast_lease_events_total", labels) == 2
+    taken = CollectorRegistry()
+    Counter("holdfast_lease_events", "Another program's.", registry=taken)
+    with pytest.raises(Misuse, match="pass another registry"):
+        hooks.prometheus(taken)
 
 
 def test_processes_that_share_a_page_are_summed_while_they_live(tmp_path: Path) -> None:

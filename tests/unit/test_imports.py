@@ -11,10 +11,10 @@ import holdfast
 
 ROOT = Path(holdfast.__file__).parent
 PAGE = """
-    __main__ cli console integrations choose lab store testing leadership jobs processes status compat aio sync
-    renewer_process doctor foreign_locks engines core runtimes runtime fence placement hooks contract model numbers
-    old_modules pickling text_input forks errors messages secret_url private_files thread_queue chance clock
-    interruptions
+    __main__ _pyinstaller cli console integrations choose lab store testing leadership jobs processes status compat
+    aio sync renewer_process doctor foreign_locks engines core runtimes runtime fence placement hooks contract model
+    numbers old_modules pickling text_input descriptors exits forks errors messages secret_url private_files
+    thread_queue chance clock interruptions
 """
 HOUSE = PAGE.split()
 CLIENTS = {

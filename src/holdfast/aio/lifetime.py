@@ -9,7 +9,8 @@ import contextlib
 import sys
 import weakref
 from collections.abc import Callable, Sequence
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from .. import forks
 from ..contract import Capabilities, Engine
@@ -21,11 +22,14 @@ from ..errors import Misuse
 from ..hooks import Hook
 from ..model import check_name
 from ..pickling import OneInProcess
-from ..runtime import Runtime
-from ..runtimes.asyncio_tasks import AsyncioRuntime
-from ..sync import termination
+from ..runtimes.asyncio_tasks import AsyncioRuntime, anyio_shield
+from ..sync import open_sessions, termination
 from ..sync.lifetime import reduce_client, whoami
+from . import stranded
 from .tasks import runtime_of
+
+if TYPE_CHECKING:
+    from ..runtimes.trio_tasks import TrioRuntime
 
 
 class AsyncClientBase(OneInProcess):
@@ -76,26 +80,33 @@ class AsyncClientBase(OneInProcess):
         # Iterate over a copy, because threads with other event loops may add sessions at the same time.
         for other, session in list(self._live.items()):
             if runtime_of(session).is_over() and self._live.pop(other, None) is not None:
-                session.loop_closed()
+                stranded.watch(session)
+                if session.renewer.helper is not None:
+                    session.renewer.helper.dismiss()
         session = self._new_session()
         session.renewer.helper = self._helper and self._helper()
         session.sticky_leases = StickyLeases(session)
         self._live[loop] = session
-        _sessions.add(session)
-        termination.watch(self.capabilities, session)
+        open_sessions.add(session)
+        termination.watch(self.capabilities)
         return session
 
     def _new_session(self) -> Session:
-        runtime: Runtime
+        runtime: AsyncioRuntime | TrioRuntime
         if isinstance(_running_loop(), asyncio.AbstractEventLoop):
             runtime = AsyncioRuntime(self._engine.async_link())
+            if self.capabilities.scope == "fleet":  # the other links work on any loop
+                runtime.new_link = self._engine.async_link
+            on_stop = stranded.watch
         else:
-            from ..runtimes.trio_tasks import TrioRuntime
+            from ..runtimes import trio_tasks
 
-            runtime = TrioRuntime(self._engine.blocking_link())
-        return Session(
+            runtime, on_stop = trio_tasks.TrioRuntime(self._engine.blocking_link()), stranded.lose_all
+        session = Session(
             self._engine, runtime, patience_s=self._patience_s, owner=self._owner or whoami(), hooks=self._hooks
         )
+        runtime.on_stop = partial(on_stop, session)
+        return session
 
     async def _close(self) -> None:
         """Close this client's connections on the running event loop. Later use of the client raises `Misuse`."""
@@ -103,10 +114,11 @@ class AsyncClientBase(OneInProcess):
         self._closed = True
         session = self._live.pop(_running_loop(), None)
         if session is not None:
-            try:
-                await session.close()
-            finally:
-                await runtime_of(session).close()
+            with anyio_shield():
+                try:
+                    await session.close()
+                finally:
+                    await runtime_of(session).close()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Support `pickle`: another process gets a client with the same settings. The leases stay with this client."""
@@ -130,19 +142,9 @@ def _running_loop() -> Any:
 
 
 _clients: weakref.WeakSet[AsyncClientBase] = weakref.WeakSet()
-# Sessions are tracked separately from their clients, because a session can outlive a client that was never closed.
-_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
-# After a fork, the child keeps the sessions that it inherited in this list. If they were garbage-collected, they would
-# close the parent's sockets.
-_inherited: list[Session] = []
 
 
 def _after_fork() -> None:
-    for session in list(_sessions):
-        session.abandon("this process is a forked child, and cannot use its parent's lease")
-        session.runtime.link.abandon()
-        _inherited.append(session)
-    _sessions.clear()
     for client in list(_clients):
         client._after_fork()  # pyright: ignore[reportPrivateUsage]
 

@@ -43,6 +43,8 @@ class Session(EngineClient):
         self.owner = owner
         self.hooks = hooks
         self.held_leases = HeldLeases(runtime)
+        self.leaving: set[ClaimState] = set()
+        """The claims whose release is under way. SIGTERM may come before the request is sent."""
         self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}
         """What keeps this client's members in their groups, by the group's address and the member's payload."""
         # Whether to subscribe to the server's notifications before acquiring the first lock. Engines that tie locks to
@@ -307,6 +309,7 @@ class Session(EngineClient):
             self.renewer.release_unused(claim_state)
             return
         try:
+            self.leaving.add(claim_state)
             await self._release(claim_state)
         except LeaseLost:
             raise
@@ -318,6 +321,8 @@ class Session(EngineClient):
                 self.renewer.end(claim_state, "released")
             await self.undo(claim_state)
             raise
+        finally:
+            self.leaving.discard(claim_state)
 
     async def _release(self, claim_state: ClaimState) -> None:
         runtime, renewer = self.runtime, self.renewer
@@ -440,7 +445,7 @@ class Session(EngineClient):
         self.renewer.remove(claim_state)
         self.renewer.end(claim_state, "detached")
 
-    # The following methods clean up when the client or its event loop is closed.
+    # The following methods clean up when the client is closed, or the process has forked.
 
     async def close(self) -> None:
         """Release all leases of this client, and wake any of its threads or tasks that are
@@ -448,13 +453,6 @@ class Session(EngineClient):
         """
         await self.renewer.close()
         self.resync()
-
-    def loop_closed(self) -> None:
-        """Report all leases as lost, because their event loop was closed."""
-        for claim_state in list(self.claim_states.values()):
-            claim_state.report("lost", "its event loop was closed")
-        if self.renewer.helper is not None:
-            self.renewer.helper.dismiss()
 
     def abandon(self, why: str) -> None:
         """Drop the leases that a forked child process inherited from its parent."""

@@ -189,7 +189,9 @@ def _load(engine: str, module: str = "") -> Any:
         return importlib.import_module(f".{module or f'{engine}.engine'}", __name__)
     except ModuleNotFoundError as error:
         if error.name and error.name.startswith("holdfast"):
-            raise
+            raise Unsupported(
+                f"this program was packaged without {error.name}: have the packager include the whole package holdfast"
+            ) from error
         raise Unsupported(
             f"the {engine} engine needs the package {error.name}: pip install 'holdfast[{engine}]'"
         ) from error

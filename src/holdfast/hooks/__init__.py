@@ -34,9 +34,12 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
     "invoice". The category appears in the metrics as the label ``name``. Use few categories, because each creates time
     series that are never removed.
 
-    Raises `Misuse` if prometheus_client is not installed, or if the registry already has these metrics.
+    Hooks for the same registry share their metrics, so this function can be called again, as in a notebook. If one call
+    has a ``label`` and the next has none, or the reverse, the metrics start anew, and the earlier hooks record nothing.
+
+    Raises `Misuse` if prometheus_client is not installed, or if other code has registered metrics with these names.
     """
-    hook: Hook = _load("metrics", "prometheus").Prometheus(registry, label)
+    hook: Hook = _load("metrics", "prometheus").hook_for(registry, label)
     return hook
 
 

@@ -4,6 +4,9 @@ pass to their holdfast client. Requires prometheus_client.
 
 from __future__ import annotations
 
+import contextlib
+import copy
+import weakref
 from typing import NamedTuple
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram
@@ -28,10 +31,10 @@ class Prometheus:
     long clients wait for them.
     """
 
-    def __init__(self, registry: CollectorRegistry | None, label: Label | None) -> None:
+    def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:
         self._keys = SeriesKeys(label)
+        self._has_names = label is not None
         self._series: dict[Key, PrometheusSeries] = {}
-        registry = registry or REGISTRY
         labels = ("engine", "kind") if label is None else ("engine", "kind", "name")
         try:
             self._events = Counter(
@@ -68,9 +71,23 @@ class Prometheus:
             )
         except ValueError as duplicate:
             raise Misuse(
-                "the Prometheus registry already has holdfast's metrics: call prometheus() only once, and "
-                f"pass its result to every client; prometheus_client reported: {duplicate}"
+                "other code has registered metrics with holdfast's names: pass another registry to prometheus(); "
+                f"prometheus_client reported: {duplicate}"
             ) from None
+
+    def again(self, registry: CollectorRegistry, label: Label | None) -> Prometheus:
+        """Return another hook for ``registry``. It shares this one's metrics, or replaces them if the labels differ."""
+        metrics = self._events, self._waiting, self._held, self._wait_s, self._held_s
+        for metric in metrics:
+            with contextlib.suppress(KeyError):  # tests and notebooks empty the registry
+                registry.unregister(metric)
+        if self._has_names != (label is not None):
+            return Prometheus(registry, label)
+        for metric in metrics:
+            registry.register(metric)
+        other = copy.copy(self)
+        other._keys = SeriesKeys(label)
+        return other
 
     def __call__(self, event: Event) -> None:
         key = self._keys(event)
@@ -103,3 +120,14 @@ class Prometheus:
             self._held_s.labels(*key),
         )
         return series
+
+
+_latest: weakref.WeakKeyDictionary[CollectorRegistry, Prometheus] = weakref.WeakKeyDictionary()
+
+
+def hook_for(registry: CollectorRegistry | None, label: Label | None) -> Prometheus:
+    """Return a hook that records into ``registry``, also if there is one already."""
+    registry = registry or REGISTRY
+    former = _latest.get(registry)
+    hook = _latest[registry] = Prometheus(registry, label) if former is None else former.again(registry, label)
+    return hook

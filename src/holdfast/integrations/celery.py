@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from importlib import import_module
 from typing import Any, Literal, ParamSpec, TypeVar, get_args, overload
 
+from .. import exits
 from ..core.locks.names import call_namer
 from ..core.locks.options import LockOptions
 from ..errors import AcquireTimeout, Misuse, OutcomeUnknown, Unavailable
@@ -17,7 +18,6 @@ from ..messages import get_logger
 from ..model import Turnstile
 from ..runtimes.threads import drive
 from ..sync import Client, Lease
-from ..sync.lifetime import close_all
 
 # Celery has no type annotations
 _celery: Any = import_module("celery")
@@ -204,4 +204,4 @@ def _release_all(**_: object) -> None:
 
     The atexit handlers, which do this elsewhere, do not run in Celery's prefork workers.
     """
-    close_all()
+    exits.clean_up()

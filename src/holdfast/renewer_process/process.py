@@ -17,7 +17,7 @@ import threading
 import weakref
 from collections import deque
 
-from .. import clock
+from .. import clock, descriptors
 from ..core.claim_state import ClaimState
 from ..messages import get_logger
 from .shared_table import ROWS, TABLE_FD, SharedTable, TableHeader, TableLease
@@ -126,8 +126,10 @@ class RenewerProcess:
         An `OSError` is logged, not raised. Return False if the table could not be created.
         """
         try:
+            descriptors.check()
             if self._table is None:
                 self._table = SharedTable.make()
+                descriptors.watch(self, RenewerProcess._let_go)
             if self._child is not None and self._child.code is not None:
                 error = self._table.read_error()
                 log.warning(
@@ -143,6 +145,13 @@ class RenewerProcess:
                 "the renewer process (a helper that renews this client's leases) could not be started: %s", error
             )
         return self._table is not None
+
+    def _let_go(self) -> None:
+        """Forget the table, whose descriptor other code has closed. The next lease gets a new table and process."""
+        table, self._table = self._table, None
+        if table is not None:
+            table.fd = -1
+        self._rows, self._free, self._used = {}, [], 0
 
     def _start(self, table: SharedTable) -> None:
         now = clock.now()
@@ -201,10 +210,11 @@ class _Child:
         ours, theirs = socket.socketpair()
         with theirs:
             self._socket = ours
+            descriptors.watch_socket(ours)
             try:
                 self._pid = os.posix_spawn(
-                    sys.executable,
-                    [sys.executable, "-P", "-m", "holdfast.renewer_process"],
+                    python := _python(),
+                    [python, "-P", "-m", "holdfast.renewer_process"],
                     {**os.environ, "PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)},
                     file_actions=[
                         (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0),
@@ -259,6 +269,13 @@ class _Child:
         """
         self._finalizer.detach()
         self._socket.close()
+
+
+def _python() -> str:
+    """Return the path of the interpreter. Under uWSGI, `sys.executable` is the server."""
+    if os.path.basename(sys.executable).startswith("uwsgi"):
+        return os.path.join(sys.prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
+    return sys.executable
 
 
 def _kill(pid: int, ours: socket.socket, program: int) -> None:

@@ -6,17 +6,37 @@ import asyncio
 import collections
 import contextlib
 import inspect
+import sys
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from .. import clock
 from ..chance import chance
 from ..contract import AsyncLink, Deliver, Request
+from ..errors import Misuse
 from ..model import NEVER_S, Signal, Turnstile
 
 T = TypeVar("T")
+
+_running_loop = asyncio._get_running_loop  # pyright: ignore[reportPrivateUsage]
+
+OTHER_LOOP = (
+    "this object belongs to another event loop, which may have ended: use it on the loop that created it, or use the "
+    "blocking client from holdfast.connect(), which needs no loop"
+)
+
+
+def anyio_shield() -> contextlib.AbstractContextManager[object]:
+    """Return a context manager that keeps anyio's cancel scopes from cancelling the running asyncio task.
+
+    A cancelled scope cancels its tasks anew in every iteration of the loop, so waiting inside it would spin.
+    """
+    if "anyio._backends._asyncio" not in sys.modules or _running_loop() is None:
+        return contextlib.nullcontext()
+    scope: contextlib.AbstractContextManager[object] = sys.modules["anyio"].CancelScope(shield=True)
+    return scope
 
 
 class TaskMailbox:
@@ -40,7 +60,8 @@ class TaskMailbox:
 
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+            with contextlib.suppress(RuntimeError):  # the loop was closed without cancelling the task
+                self._waiter.set_result(None)
 
     async def get(self, timeout_s: float | None) -> Signal | None:
         """Wait for the next notification, and return it.
@@ -75,7 +96,7 @@ class BlockCanceller:
         """Cancel the task that is running a lock's ``async with`` block, because the lease was lost. Do nothing if
         the block has already ended.
         """
-        if self._armed:
+        if self._armed and not self._task.get_loop().is_closed():
             self._fired = True
             self._task.cancel("the lease was lost")
 
@@ -120,6 +141,10 @@ class AsyncioRuntime:
         self.now = now
         self._loop = asyncio.get_running_loop()
         self._thread_id = threading.get_ident()
+        self.on_stop: Callable[[], object] = int
+        """What to call when other code cancels a background task, as `asyncio.run` does at its end."""
+        self.new_link: Callable[[], AsyncLink] | None = None
+        """Opens a link for a call from another event loop, if ``link`` works only on its own."""
         self._background: set[asyncio.Task[None]] = set()
         self._local_values: weakref.WeakKeyDictionary[asyncio.Task[Any], _TaskValues] = weakref.WeakKeyDictionary()
         self._last: tuple[Callable[[], Any], Callable[[], _TaskValues | None]] = (lambda: None, lambda: None)
@@ -146,50 +171,101 @@ class AsyncioRuntime:
         await asyncio.sleep(delay_s)
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
-        return await self.link.call(request, timeout_s)
+        if _running_loop() is self._loop or self.new_link is None:
+            return await self.link.call(request, timeout_s)
+        async with self._visiting_link([request]) as link:
+            return await link.call(request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        return await self.link.call_many(requests, timeout_s)
+        if _running_loop() is self._loop or self.new_link is None:
+            return await self.link.call_many(requests, timeout_s)
+        async with self._visiting_link(requests) as link:
+            return await link.call_many(requests, timeout_s)
+
+    @contextlib.asynccontextmanager
+    async def _visiting_link(self, requests: Sequence[Request[T]]) -> AsyncGenerator[AsyncLink]:
+        """Open a link on the running loop, which is not this runtime's, for requests that create no claim."""
+        if self.new_link is None or _running_loop() is None or any(one.op == "enter" for one in requests):
+            raise Misuse(OTHER_LOOP)
+        link = self.new_link()
+        try:
+            yield link
+        finally:
+            await link.close()
+
+    def _refuse_other_loop(self) -> None:
+        if _running_loop() is not self._loop:
+            raise Misuse(OTHER_LOOP)
 
     def mailbox(self) -> TaskMailbox:
         return TaskMailbox(self._loop, self._thread_id)
 
     async def wait_signal(self, mailbox: TaskMailbox, deadline: float) -> Signal | None:
+        self._refuse_other_loop()
         if deadline == NEVER_S:
             return await mailbox.get(None)
         return await mailbox.get(max(0.0, deadline - self.now()))
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
+        self._refuse_other_loop()
         return await self.link.listen(deliver, resync, timeout_s)
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
+        self._refuse_other_loop()
         await self.link.watch(turnstile, timeout_s)
 
     async def unwatch(self, turnstile: Turnstile) -> None:
+        self._refuse_other_loop()
         await self.link.unwatch(turnstile)
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         """Run ``cleanup`` as a task of its own, and wait for it. A cancellation of the caller is raised afterwards."""
-        task = self.spawn(cleanup, "holdfast-cleanup")
+        task = self._start(asyncio.get_running_loop(), cleanup, "holdfast-cleanup")
         until = self.now() + timeout_s
         cancelled: asyncio.CancelledError | None = None
-        while not task.done() and self.now() < until:
-            try:
-                await asyncio.wait({task}, timeout=max(0.0, until - self.now()))
-            except asyncio.CancelledError as error:
-                cancelled = error
+        with anyio_shield():
+            while not task.done() and self.now() < until:
+                try:
+                    await asyncio.wait({task}, timeout=max(0.0, until - self.now()))
+                except asyncio.CancelledError as error:
+                    cancelled = error
         if cancelled is not None:
             raise cancelled
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        task = self._loop.create_task(protocol, name=name)
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None] | None:
+        """Run a coroutine as a task. Drop it if the loop is closed."""
+        if self._loop.is_closed():
+            protocol.close()
+            return None
+        return self._start(self._loop, protocol, name)
+
+    def _start(
+        self, loop: asyncio.AbstractEventLoop, protocol: Coroutine[Any, Any, None], name: str
+    ) -> asyncio.Task[None]:
+        task = loop.create_task(protocol, name=name)
         self._background.add(task)
-        task.add_done_callback(self._background.discard)
+        task.add_done_callback(self._task_ended)
         return task
 
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        self._background.discard(task)
+        if task.cancelled():
+            self.on_stop()
+
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Call a user's function on the event loop. If it returns a coroutine, run that as a task."""
-        self._loop.call_soon_threadsafe(self._notify, callback, args)
+        """Call a user's function on the event loop. If it returns a coroutine, run that as a task.
+
+        If the loop is closed, the function gets a thread and a loop of its own.
+        """
+        try:
+            self._loop.call_soon_threadsafe(self._notify, callback, args)
+        except RuntimeError:
+
+            async def call() -> None:
+                if inspect.iscoroutine(result := callback(*args)):
+                    await result
+
+            threading.Thread(target=lambda: asyncio.run(call()), name="holdfast-callback", daemon=True).start()
 
     def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
         result = callback(*args)

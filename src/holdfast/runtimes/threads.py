@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from .. import clock
+from .. import clock, descriptors
 from ..chance import chance
 from ..clock import monotonic
 from ..contract import BlockingLink, Deliver, Request
@@ -184,9 +184,11 @@ class ThreadRuntime:
         time.sleep(delay_s)
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
+        descriptors.check()
         return self.link.call(request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        descriptors.check()
         return self.link.call_many(requests, timeout_s)
 
     async def wait_signal(self, mailbox: ThreadMailbox, deadline: float) -> Signal | None:

@@ -105,6 +105,9 @@ class TrioRuntime:
         self._background: set[trio.CancelScope] = set()
         self._local_values: weakref.WeakKeyDictionary[trio.lowlevel.Task, dict[Any, Any]] = weakref.WeakKeyDictionary()
         self._closed = trio.Event()
+        self._has_stopped = False
+        self.on_stop: Callable[[], object] = int
+        """What to call before the connections are closed, which ends the leases on some engines."""
         self.spawn(self._keep_open(), "holdfast-link")
 
     wall = staticmethod(clock.wall)
@@ -154,8 +157,14 @@ class TrioRuntime:
         with trio.CancelScope(shield=True, deadline=trio.current_time() + timeout_s):
             await cleanup
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> trio.CancelScope:
-        """Run a coroutine as a system task of trio, until ``trio.run`` ends."""
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> trio.CancelScope | None:
+        """Run a coroutine as a system task of trio, until ``trio.run`` ends. Drop it if that is happening."""
+        if self._has_stopped:
+            protocol.close()
+            return None
+        return self._start(protocol, name)
+
+    def _start(self, protocol: Coroutine[Any, Any, None], name: str) -> trio.CancelScope:
         scope = trio.CancelScope()
         self._background.add(scope)
 
@@ -184,7 +193,7 @@ class TrioRuntime:
             log.exception("a callback of the application raised an exception")
             return
         if inspect.iscoroutine(result):
-            self.spawn(result, "holdfast-callback")
+            self._start(result, "holdfast-callback")
 
     def is_over(self) -> bool:
         """Return whether ``trio.run`` has ended."""
@@ -199,6 +208,8 @@ class TrioRuntime:
         try:
             await trio.sleep_forever()
         finally:
+            self._has_stopped = True
+            self.on_stop()
             await self._in_thread(self.link.close)
             self._closed.set()
 

@@ -4,18 +4,15 @@ and closing at process exit.
 
 from __future__ import annotations
 
-import atexit
 import contextlib
-import functools
 import os
 import socket
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .. import forks, pickling
+from .. import descriptors, exits, forks, pickling
 from ..contract import Capabilities, Engine
 from ..core.held_leases import LeaseHolder
 from ..core.locks.options import check_patience
@@ -26,7 +23,7 @@ from ..errors import Misuse, Unsupported
 from ..hooks import Hook
 from ..model import check_name
 from ..runtimes.threads import ThreadRuntime, drive
-from . import termination
+from . import last_release, open_sessions, termination
 
 
 class ClientBase(pickling.OneInProcess):
@@ -69,16 +66,15 @@ class ClientBase(pickling.OneInProcess):
     def _open(self) -> Session:
         with self._lock:
             if self._closed:
-                raise Misuse(_exit_message or "this client was closed: call connect() to get a new one")
+                raise Misuse(_ENDING if exits.has_begun else "this client was closed: call connect() to get a new one")
             if self._live is None:
                 session = self._new_session()
                 session.renewer.helper = self._helper and self._helper()
                 session.sticky_leases = StickyLeases(session)
-                _close_at_exit_of_child(os.getpid())
                 if self._live is None:
                     self._live = session
-                    _sessions.add(session)
-                    termination.watch(self.capabilities, session)
+                    open_sessions.add(session)
+                    termination.watch(self.capabilities)
                     session.held_leases.inherit(self._inherited)
                 else:
                     # A signal handler interrupted this method and opened its own session, so
@@ -135,6 +131,7 @@ def reduce_client(engine: Capabilities, again: Callable[[], Any] | None, is_clos
 
 def close_session(session: Session) -> None:
     """Release all leases of a blocking client's session, and close its connections."""
+    descriptors.check()
     try:
         drive(session.close())
     finally:
@@ -142,57 +139,28 @@ def close_session(session: Session) -> None:
 
 
 _clients: weakref.WeakSet[ClientBase] = weakref.WeakSet()
-# Sessions are tracked separately from their clients, because a client that is garbage-collected without
-# `close()` leaves its session open.
-_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
-# After a fork, the child process keeps references to its parent's sessions in this list. If they were
-# garbage-collected, they would close sockets that the parent still uses.
-_inherited: list[Session] = []
+
+_ENDING = "this process is ending, and has closed its clients; stop daemon threads that use them before it ends"
 
 
 def _after_fork() -> None:
     for client in list(_clients):
         client._after_fork()  # pyright: ignore[reportPrivateUsage]
-    for session in list(_sessions):
-        session.abandon("this process is a fork of the one that held it")
-        session.runtime.link.abandon()
-        _inherited.append(session)
-    _sessions.clear()
+
+
+def _close_all() -> None:
+    """Close all blocking clients at the end of this process, and release the leases of both APIs."""
+    last_release.tell_holders()
+    for client in list(_clients):
+        client._closed = True  # pyright: ignore[reportPrivateUsage]
+    for session in open_sessions.current():
+        if isinstance(session.runtime, ThreadRuntime):
+            with contextlib.suppress(Exception):
+                close_session(session)
+    for client in list(_clients):
+        client._live = None  # pyright: ignore[reportPrivateUsage]
+    last_release.release_all()
 
 
 forks.in_child(_after_fork)
-
-
-_exit_message = ""
-"""The error message for using a client after `close_all` has run at process exit. It is empty until then."""
-
-
-@atexit.register
-def close_all() -> None:
-    """Close all blocking clients at the end of this process, which releases their leases."""
-    global _exit_message  # noqa: PLW0603
-    _exit_message = (
-        "this process is ending, and has closed its clients; to use a client in an atexit function, import "
-        "holdfast before you register the function"
-    )
-    forks.check()
-    for client in list(_clients):
-        with contextlib.suppress(Exception):
-            client._close()  # pyright: ignore[reportPrivateUsage]
-    for session in list(_sessions):
-        if not session.renewer.closing:
-            with contextlib.suppress(Exception):
-                close_session(session)
-    termination.release_all()  # This releases the leases of asyncio clients, whose event loops have ended by now.
-
-
-@functools.cache
-def _close_at_exit_of_child(pid: int) -> None:
-    """Arrange for `close_all` to run when this process exits, if it is a child of `multiprocessing`. Such a forked
-    child does not run atexit handlers.
-
-    ``pid`` serves only as the key for this function's cache, so that each process registers the call once.
-    """
-    process, util = sys.modules.get("multiprocessing.process"), sys.modules.get("multiprocessing.util")
-    if process is not None and util is not None and process.parent_process() is not None:
-        util.Finalize(None, close_all, exitpriority=0)
+exits.at_end(_close_all)

@@ -20,17 +20,8 @@ from pathlib import Path
 from typing import Any
 
 from .. import forks
-from ..clock import monotonic
 from ..contract import Capabilities
-from ..core.renewal.releases import AT_ONCE
-from ..core.session import Session
-
-PATIENCE_S = 2.0
-"""The timeout in seconds for releasing this process's locks on SIGTERM. If the lock server does not answer in time, the
-process exits anyway, and the locks expire by themselves.
-"""
-
-_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+from . import last_release
 
 _signal: Any = import_module("_signal")
 
@@ -45,11 +36,17 @@ class ReleasingDefault(int):
     __slots__ = ()
 
     def __call__(self, signum: int, frame: object) -> None:
+        if hasattr(signal, "pthread_sigmask") and signum in signal.pthread_sigmask(signal.SIG_BLOCK, []):
+            # Another thread received the signal, which the program has put off. It stays pending for this thread.
+            signal.raise_signal(signum)
+            return
         signal.signal(signum, signal.SIG_DFL)  # a second SIGTERM ends the process at once
         try:
-            release_all()
+            last_release.tell_holders()
+            last_release.release_all()
         finally:
             signal.raise_signal(signum)
+            os._exit(128 + signum)  # something has handled the signal meanwhile, but the leases are gone
 
     def __del__(self) -> None:
         # This object is holdfast's SIGTERM handler, so Python frees it when the application installs a handler of its
@@ -57,19 +54,14 @@ class ReleasingDefault(int):
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
-def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Release the locks of ``session`` when this process gets SIGTERM. Do nothing if the lock engine
-    detects dead processes by itself.
+def watch(engine: Capabilities) -> None:
+    """Release this process's leases at SIGTERM, unless the engine detects dead processes by itself.
 
-    Only the main thread can install the signal handler. To install it early, before another thread opens the session,
-    call this function without ``session``.
+    Only the main thread can install the signal handler, so call this as early as possible.
     """
     forks.check()
-    if engine.scope != "fleet":
-        return
-    if session is not None:
-        _sessions.add(session)
-    _install()
+    if engine.scope == "fleet":
+        _install()
 
 
 def _install(_: object = None) -> None:
@@ -118,53 +110,6 @@ def _is_handled_in_c(signum: int) -> bool:
         return False
     caught = status.partition("SigCgt:")[2].split(maxsplit=1)
     return bool(caught) and bool(int(caught[0], 16) >> (signum - 1) & 1)
-
-
-def release_all() -> None:
-    """Release the leases of all clients that are still open. Later use of these clients raises `Misuse`.
-
-    This may run in a signal handler. The interrupted code may hold a mutex, such as that of a connection or a logger,
-    and waiting for it would deadlock. The leases are therefore released in new threads, over new connections. This
-    function waits at most `PATIENCE_S` seconds for those threads.
-    """
-    forks.check()
-    waits: list[_thread.LockType] = []
-    with contextlib.suppress(Exception):
-        for session in list(_sessions):
-            if session.renewer.closing or not session.claim_states:
-                continue
-            ended = _thread.allocate_lock()
-            ended.acquire()
-            try:
-                # Use the low-level `_thread`, because starting a `threading.Thread` takes a lock that the code
-                # interrupted by the signal may hold.
-                _thread.start_new_thread(_release, (session, ended))
-            except RuntimeError:
-                # No thread can be started while the interpreter shuts down, so release the leases in this thread.
-                _release(session, ended)
-            waits.append(ended)
-        until = monotonic() + PATIENCE_S
-        for ended in waits:
-            ended.acquire(timeout=max(0.0, until - monotonic()))
-
-
-def _release(session: Session, ended: _thread.LockType) -> None:
-    with contextlib.suppress(Exception):
-        session.renewer.closing = True  # This stops the session from renewing its leases and from acquiring new ones.
-        # This process may hold a lock and also have a newer request waiting for it. Withdraw the newest requests first,
-        # so that releasing the lock does not grant it to this process again.
-        claim_states = list(session.claim_states.values())[::-1]
-        for claim_state in claim_states:
-            claim_state.ended, claim_state.why = claim_state.ended or "released", "this process is ending"
-        link = session.engine.blocking_link()
-        for start in range(0, len(claim_states), AT_ONCE):
-            requests = [
-                session.engine.leave(one.turnstile, one.claim.id, one.needs_tombstone or not one.admitted)
-                for one in claim_states[start : start + AT_ONCE]
-            ]
-            link.call_many(requests, PATIENCE_S)
-        link.close()
-    ended.release()
 
 
 # Python discards signals that reach a forked child before it is ready to run signal handlers. So SIGTERM is blocked

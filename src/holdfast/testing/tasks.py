@@ -188,7 +188,7 @@ class FakeTasks(AsyncioRuntime):
         ours = asyncio.current_task() in self._background
         return await self._clock.wait(mailbox, deadline, NEVER_S if ours else REAL_S)
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None] | None:
         self._clock.use()
         return super().spawn(protocol, name)
 

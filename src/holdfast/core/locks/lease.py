@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Literal, NoReturn, TypeVar
 
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
+from ...exits import ThreadCallback
 from ...model import NEVER_S, State
 from ...pickling import OneInProcess
 from ..claim_state import ClaimState
@@ -250,7 +251,7 @@ class LeaseBase(OneInProcess):
 
     def on_lost(self, callback: Callable[[], Any]) -> None:
         """Call the function ``callback`` once when the lease is lost, or now if that has happened."""
-        self._claim_state.on_lost.append(callback)
+        self._claim_state.on_lost.append(ThreadCallback(callback))
         if self._claim_state.ended == "lost":
             self._session.renewer.run_lost_callbacks(self._claim_state)
 

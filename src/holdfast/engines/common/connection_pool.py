@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Generic, Protocol, TypeVar
 
+from ... import descriptors
 from ...clock import monotonic
 from ...errors import Misuse, Unavailable
 from ...thread_queue import ThreadQueue
@@ -175,6 +176,7 @@ class ConnectionPool(Generic[C]):
     def _new(self, timeout_s: float) -> C:
         if self.closed:
             raise Misuse("this client is closed")
+        descriptors.watch(self, ConnectionPool[C].discard_idle)
         # Earlier attempts may have used up the whole timeout. Keep it positive, because a socket
         # rejects a negative timeout.
         connection = self._connect(max(0.001, timeout_s))

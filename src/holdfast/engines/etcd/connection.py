@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
+from ... import descriptors
 from ...clock import monotonic
 from .errors import reply_of
 from .grpc_call import Http2Call
@@ -55,6 +56,7 @@ class EtcdConnection:
             if sock is not None:
                 sock.close()
             raise members.connect_error(self.member, error) from error
+        descriptors.watch_socket(self.sock)
         self._connection = Http2Connection(members.names[self.member].encode(), tls is not None)
 
     def is_fresh(self) -> bool:

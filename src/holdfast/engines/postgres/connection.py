@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg import pq
 
+from ... import descriptors
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from . import errors
@@ -66,7 +67,7 @@ class PostgresConnection:
         self.where = target.where
         self.target = target
         self._system = system
-        self.closed = False
+        self.closed = self._is_leaked = False
         self.idle_since = 0.0
         self.pooled = False
         self._always_begins = False
@@ -108,6 +109,7 @@ class PostgresConnection:
         except BaseException:
             self.close()
             raise
+        descriptors.watch(self, PostgresConnection._let_go)
 
     def error_of(self, result: Any) -> HoldfastError:
         """Convert the libpq ``result`` of a failed statement to an exception, and return it. Mark this connection as
@@ -377,8 +379,12 @@ class PostgresConnection:
 
     def close(self) -> None:
         self.closed = True
-        if getattr(self, "pg", None) is not None:
+        if getattr(self, "pg", None) is not None and not self._is_leaked:
             self.pg.finish()
+
+    def _let_go(self) -> None:
+        self.closed = self._is_leaked = True
+        descriptors.leak((self.pg, self._made))
 
 
 _abandoned: list[PostgresConnection] = []

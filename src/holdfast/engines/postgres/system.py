@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ... import clock
+from ... import clock, descriptors
 from ...chance import chance
 from ...thread_queue import ThreadQueue
 from ..common import own_thread
@@ -27,6 +27,8 @@ class WakeSocket:
 
     def __init__(self) -> None:
         self._receiver, self._sender = socket.socketpair()
+        descriptors.watch_socket(self._receiver)
+        descriptors.watch_socket(self._sender)
         self._receiver.setblocking(False)
         self._sender.setblocking(False)
         self.fileno = self._receiver.fileno()

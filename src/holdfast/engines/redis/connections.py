@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
 
+from ... import descriptors
 from ...clock import monotonic
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...messages import get_logger
@@ -37,6 +38,7 @@ class RedisConnection:
             raise connection_error(error, server.where, monotonic() - started) from error
         self.sock: Any = connection._sock
         connection._sock = None  # otherwise redis-py would close the socket
+        descriptors.watch_socket(self.sock)
         self.where = server.where
         self.idle_since = 0.0
         self.closed = False

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from ... import exits
 from ...chance import chance
 from ...clock import monotonic
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
@@ -219,7 +220,8 @@ class SqliteFile(ProcessConnection):
         if self._closed:
             raise Unavailable(f"this client's connection to {self.path} is closed")
         former = None
-        if self._connection is not None and file_at(self.path) != self.file:
+        # An ending process does not create anew what its exit handlers have deleted.
+        if self._connection is not None and file_at(self.path) != self.file and not exits.has_begun:
             former, self._connection = self._connection, None
         try:
             return self._connection or self._open()

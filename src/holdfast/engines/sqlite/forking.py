@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ... import forks
+from ... import descriptors, forks
 from ...errors import Misuse
 
 FORK_S = 1.0
@@ -54,10 +54,12 @@ class ProcessConnection:
 
     def _connect(self, connect: Callable[[Path], sqlite3.Connection]) -> sqlite3.Connection:
         """Return ``connect(path)``. Raises `Misuse` if this process could not close an inherited connection."""
+        descriptors.check()
         if _unusable and (why := _unusable.get(os.path.realpath(self.path))):
             raise Misuse(why)
         connection = connect(self.path)
         self._log = self._log_at_path()
+        descriptors.watch(self, ProcessConnection._let_go)
         return connection
 
     def _log_at_path(self) -> tuple[int, int]:
@@ -105,10 +107,17 @@ class ProcessConnection:
         self._new_mutexes()
         self._closed = True
 
+    def _let_go(self) -> None:
+        if self._connection is not None:
+            self._leak(
+                f"this process closed the file descriptors of {self.path} while holdfast was using them, as daemon "
+                "libraries do, and cannot use the file: close the client before that, or do not use it until afterwards"
+            )
+
     def _leak(self, why: str) -> None:
         """Keep the connection from ever being closed, and refuse all further use of the file with ``why``."""
         _unusable[os.path.realpath(self.path)] = why
-        _leaked.append(self._connection)
+        descriptors.leak(self._connection)
         self._connection = None
 
 
@@ -119,12 +128,12 @@ class _Fork(threading.local):
 
 _files: weakref.WeakValueDictionary[int, ProcessConnection] = weakref.WeakValueDictionary()
 _fork = _Fork()
-_leaked: list[sqlite3.Connection | None] = []
 _unusable: dict[str, str] = {}
 """Why this process cannot use a file, by the file's real path."""
 
 
 def _before_fork() -> None:
+    descriptors.check()
     _fork.closed = []
     # `close_for_fork` takes each file's mutex. To avoid deadlocks, always visit the files in the order of their
     # creation. `valuerefs` returns a copy, so other threads may add files meanwhile.

@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
-from ... import forks
+from ... import descriptors, forks
 from ...chance import chance
 from ...private_files import give_to_owner
 
@@ -70,6 +70,7 @@ class LivenessLock:
         self.fd = -1
         self.fd = self._open_and_lock(mode)
         _locks.add(self)
+        descriptors.watch(self, _let_go)
 
     def __del__(self) -> None:
         # The client was never closed, so it may still hold distributed locks. Keep its lock file on disk. Other
@@ -114,15 +115,20 @@ class _OpenLockFile:
 
     # The file descriptor is closed when this object is garbage-collected.
 
-    __slots__ = ("fd",)
+    __slots__ = ("__weakref__", "fd")
 
     def __init__(self, path: str) -> None:
         self.fd = -1
         self.fd = os.open(path, os.O_RDONLY)
+        descriptors.watch(self, _let_go)
 
     def __del__(self) -> None:
         if self.fd >= 0:
             os.close(self.fd)
+
+
+def _let_go(file: LivenessLock | _OpenLockFile) -> None:
+    file.fd = -1
 
 
 class LivenessChecks:

@@ -18,7 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from pathlib import Path
 
-from ... import forks
+from ... import descriptors, forks
 from ...errors import Misuse
 from ...model import Signal
 from ...private_files import give_to_owner
@@ -129,6 +129,7 @@ class SignalSocket(SignalPort):
     def _socket(self) -> socket.socket:
         made = socket.socket(socket.AF_UNIX if self._unix else socket.AF_INET, socket.SOCK_DGRAM)
         made.setblocking(False)
+        descriptors.watch_socket(made)
         return made
 
     def bind(self) -> socket.socket:

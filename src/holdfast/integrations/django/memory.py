@@ -6,14 +6,14 @@ and is deleted when that process exits.
 
 from __future__ import annotations
 
-import atexit
 import functools
 import os
 import shutil
-import sys
 import tempfile
 from pathlib import Path
 from urllib.parse import quote
+
+from ... import exits
 
 SCHEME = "memory://"
 
@@ -46,8 +46,6 @@ def _folder(pid: int) -> Path:
         if os.getpid() == pid:
             shutil.rmtree(folder, ignore_errors=True)
 
-    atexit.register(delete)
-    process, util = sys.modules.get("multiprocessing.process"), sys.modules.get("multiprocessing.util")
-    if process is not None and util is not None and process.parent_process() is not None:
-        util.Finalize(None, delete, exitpriority=-1)  # multiprocessing children run no atexit handlers
+    exits.at_end(delete, last=True)
+    exits.watch_child()
     return folder

@@ -4,14 +4,13 @@ them when the process exits.
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import threading
 import weakref
 from functools import partial
 from typing import Any
 
-from ... import forks, pickling
+from ... import descriptors, exits, forks, pickling
 from ...errors import Misuse
 from ...runtimes.threads import drive, refuse_subinterpreter
 from ...sync.client import Client
@@ -39,6 +38,7 @@ class StoreBase(pickling.OneInProcess):
     def _running(self) -> RunningStore | None:
         """What this process has opened. It is never the parent's, whose writer id a child must not use."""
         forks.check()
+        descriptors.check()
         return self._opened
 
     def _open(self) -> RunningStore:
@@ -59,6 +59,7 @@ class StoreBase(pickling.OneInProcess):
                     return self._opened
                 self._opened = running
                 _all.add(running)
+                exits.watch_child()
                 weakref.finalize(self, _forget, running).atexit = False
             return self._opened
 
@@ -113,8 +114,10 @@ def _after_fork() -> None:
 forks.in_child(_after_fork)
 
 
-@atexit.register
 def _close_all() -> None:
     for store in list(_stores):
         with contextlib.suppress(Exception):
             store._close()  # pyright: ignore[reportPrivateUsage]
+
+
+exits.at_end(_close_all)

@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Generic
 
+from .... import descriptors
 from ....clock import monotonic
 from ....errors import HoldfastError, OutcomeUnknown, Unavailable
 from ....thread_queue import ThreadQueue
@@ -193,7 +194,8 @@ class NodeConnections(Generic[K]):
         self._group, self._generations = group, group.generations
         self._round = 0
         self._is_writing = False  # True if some connection may still have unsent request data
-        self._selector = selectors.DefaultSelector()
+        self._selector: selectors.BaseSelector = selectors.DefaultSelector()
+        descriptors.watch(self, NodeConnections[K]._let_go)
         self._arrivals: ThreadQueue[tuple[K, NodeConnection[K] | HoldfastError]] = ThreadQueue()
         self._lock = threading.Lock()
 
@@ -361,6 +363,10 @@ class NodeConnections(Generic[K]):
         """
         self.receive(0.0)
         return True
+
+    def _let_go(self) -> None:
+        descriptors.leak(self._selector)
+        self._selector = selectors.SelectSelector()  # it has no descriptor, and is only to be closed
 
     def close(self) -> None:
         """Close all connections, and stop opening new ones."""

@@ -1,0 +1,90 @@
+"""Notices that other code has closed all file descriptors, as daemon libraries do, and lets go of holdfast's.
+
+The program's next files get the same numbers, so holdfast must neither write to these nor close them. One spare
+descriptor stands for all: if it is gone, so are the others.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import weakref
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from . import forks
+
+T = TypeVar("T")
+
+
+def _identity(fd: int) -> tuple[int, int] | None:
+    try:
+        found = os.fstat(fd)
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino
+
+
+def _new_spare() -> tuple[int, tuple[int, int] | None]:
+    reading, writing = os.pipe()
+    os.close(writing)
+    return reading, _identity(reading)
+
+
+_spare = _new_spare()
+_mutex = threading.RLock()
+_owners: dict[int, tuple[weakref.ref[Any], Callable[[Any], object]]] = {}
+
+
+def check() -> None:
+    """Have the owners of descriptors let go of them, if they have been closed. This costs a system call."""
+    global _spare  # noqa: PLW0603
+    spare = _spare
+    if _identity(spare[0]) == spare[1]:
+        return
+    with _mutex:
+        if spare is _spare:
+            owners = [(reference(), let_go) for reference, let_go in list(_owners.values())]
+            _owners.clear()
+            for owner, let_go in reversed(owners):
+                if owner is not None:
+                    let_go(owner)
+            _spare = _new_spare()
+
+
+def watch(owner: T, let_go: Callable[[T], object]) -> None:
+    """Have ``let_go(owner)`` called if the descriptors that ``owner`` has now are closed by other code.
+
+    Later owners are called first, so connections have let go before their pool closes them.
+    """
+    check()
+    key, forget = id(owner), _owners.pop
+    _owners[key] = weakref.ref(owner, lambda _: forget(key, None)), let_go
+
+
+def watch_socket(sock: socket.socket) -> None:
+    """Make ``sock`` a closed socket, whose use raises `OSError`, if other code closes its descriptor."""
+    identity = _identity(sock.fileno())
+
+    def detach(sock: socket.socket) -> None:
+        if (fd := sock.fileno()) >= 0 and _identity(fd) != identity:
+            sock.detach()
+
+    watch(sock, detach)
+
+
+def leak(owner: object) -> None:
+    """Keep ``owner`` from ever being finalized, even at exit, when it would use descriptors that are not its own."""
+    import ctypes
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(owner))
+
+
+def _after_fork() -> None:
+    global _mutex  # noqa: PLW0603
+    _mutex = threading.RLock()
+    check()  # before the other parts of holdfast close what they inherited
+
+
+forks.in_child(_after_fork, first=True)

@@ -1,0 +1,103 @@
+"""Runs holdfast's clean-up at the last moment of a process, when the program's own code has ended."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from . import forks
+
+has_begun = False
+"""Whether the clean-up has begun."""
+
+_steps: list[Callable[[], object]] = []
+_watches_child = False
+
+
+class ThreadCallback:
+    """A callback, and the thread that asked for it. If that thread still runs at the end, it has to be told."""
+
+    __slots__ = ("_callback", "thread")
+
+    def __init__(self, callback: Callable[[], Any]) -> None:
+        self._callback, self.thread = callback, threading.current_thread()
+
+    def __call__(self) -> Any:
+        return self._callback()
+
+
+def at_end(step: Callable[[], object], *, last: bool = False) -> None:
+    """Have ``step`` called when this process ends: before the steps that were added earlier, or ``last``."""
+    _steps.insert(len(_steps) if last else 0, step)
+
+
+def clean_up() -> None:
+    """Call the steps of `at_end`."""
+    global has_begun  # noqa: PLW0603
+    forks.check()
+    has_begun = True
+    for step in _steps:
+        with contextlib.suppress(Exception):
+            step()
+
+
+class _AfterAtexit:
+    """An `atexit` function that cleans up after all others, in whichever order they were registered.
+
+    Python discards these functions when it has called them all. `multiprocessing` also discards them uncalled.
+    """
+
+    _was_called = False
+
+    def __call__(self) -> None:
+        self._was_called = True
+
+    def __del__(self) -> None:
+        if self._was_called:
+            clean_up()
+
+
+atexit.register(_AfterAtexit())
+
+
+def watch_child() -> None:
+    """Clean up also if this process is a forked child of `multiprocessing`, which runs no `atexit` functions."""
+    global _watches_child  # noqa: PLW0603
+    package, util = sys.modules.get("multiprocessing"), sys.modules.get("multiprocessing.util")
+    if _watches_child or package is None or util is None or package.parent_process() is None:
+        return
+    _watches_child = True
+    if package.get_start_method(allow_none=True) != "spawn":
+        util.Finalize(None, _end_child, exitpriority=-sys.maxsize)
+
+
+def _end_child() -> None:
+    # Before Python 3.13, the finalizers run when the target returns, and only then does Python wait for threads.
+    if threading.main_thread().is_alive() and _other_threads():
+        threading.Thread(target=_end_after_threads, name="holdfast-exit").start()
+    else:
+        clean_up()
+
+
+def _end_after_threads() -> None:
+    while threads := _other_threads():
+        threads[0].join()
+    clean_up()
+
+
+def _other_threads() -> list[threading.Thread]:
+    """Return the threads that keep this process alive, except the current one."""
+    current = threading.current_thread()
+    return [one for one in threading.enumerate() if one is not current and not one.daemon and one.is_alive()]
+
+
+def _after_fork() -> None:
+    global _watches_child  # noqa: PLW0603
+    _watches_child = False
+
+
+forks.in_child(_after_fork)

@@ -1,0 +1,91 @@
+"""The open sessions of this process, of both APIs, and what becomes of them in a forked child."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+import weakref
+
+from .. import exits, forks
+from ..core.renewal.log_lines import some_of
+from ..core.session import Session
+from ..messages import get_logger
+
+log = get_logger("holdfast.process")
+
+# A client that is garbage-collected without being closed leaves its session open.
+_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+# If a child collected its parent's sessions, they would close sockets that the parent still uses.
+_inherited: list[Session] = []
+_left_behind: list[str] = []
+"""The addresses of the leases that stayed with the parent, or with its parent."""
+
+_holder = (0, 0)
+"""The id of the process that held them, and that of its terminal session."""
+
+
+def add(session: Session) -> None:
+    """Note that ``session`` has been opened."""
+    global _holder  # noqa: PLW0603
+    _warn_if_daemonized()
+    _warn_if_threads_stand_still()
+    if not _left_behind:
+        _holder = os.getpid(), _terminal_session()
+    _sessions.add(session)
+    exits.watch_child()
+
+
+def current() -> list[Session]:
+    """Return the sessions that this process has opened, and not begun to close."""
+    forks.check()
+    return [session for session in list(_sessions) if not session.renewer.closing]
+
+
+def _terminal_session() -> int:
+    return os.getsid(0) if hasattr(os, "getsid") else 0
+
+
+def _has_ended(pid: int) -> bool:
+    try:
+        os.getpgid(pid)
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return False
+
+
+def _warn_if_daemonized() -> None:
+    """Warn about leases that stayed with the parent, if that has ended, or this process has left its terminal session.
+
+    Other children are workers of a parent that goes on holding its leases, which is no cause for a warning.
+    """
+    if _left_behind and (_terminal_session() != _holder[1] or _has_ended(_holder[0])):
+        log.warning(
+            "this process became a daemon by a fork, and does not hold %s, which stayed with its parent: acquire "
+            "locks after the fork",
+            some_of(_left_behind),
+        )
+        _left_behind.clear()
+
+
+@functools.cache
+def _warn_if_threads_stand_still() -> None:
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        log.warning(
+            "uWSGI runs without threads, so leases are renewed only while a worker handles a request: start uWSGI "
+            "with --enable-threads"
+        )
+
+
+def _after_fork() -> None:
+    for session in list(_sessions):
+        _left_behind.extend(one.turnstile.address for one in session.claim_states.values() if one.admitted)
+        _inherited.append(session)
+        _sessions.discard(session)
+        session.abandon("this process is a fork of the one that held it")
+        session.runtime.link.abandon()
+    _warn_if_daemonized()
+
+
+forks.in_child(_after_fork)
+exits.at_end(_warn_if_daemonized)

@@ -1,0 +1,180 @@
+"""A process that ends releases its leases only when its code has stopped, or has been told."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from observer import Observer
+
+pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the programs fork and use SIGTERM")]
+
+PRELUDE = """
+import asyncio, atexit, multiprocessing, os, signal, sys, threading, time
+import holdfast
+
+url = sys.argv[1]
+
+def say(*words):
+    print(*words, flush=True)
+
+def is_taken():
+    with holdfast.connect(url) as other:
+        return other.lock("x").try_acquire() is None
+"""
+
+Run = Callable[..., subprocess.CompletedProcess[str]]
+
+
+@pytest.fixture
+def run(tmp_path: Path) -> Run:
+    def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        (tmp_path / "program.py").write_text(PRELUDE + program)
+        command = [sys.executable, "-W", "ignore::DeprecationWarning", str(tmp_path / "program.py"), *arguments]
+        return subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
+
+    return run
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_the_threads_of_a_child_of_multiprocessing_keep_their_locks_after_its_target_has_returned(
+    run: Run, redis_url: str, observer: Callable[[str], Observer], method: str
+) -> None:
+    program = """
+def target():
+    lease = holdfast.connect(url).lock("x", ttl_s=600).acquire()
+    def work():
+        threading.main_thread().join()
+        say(is_taken(), lease.state)
+    threading.Thread(target=work).start()
+
+if __name__ == "__main__":
+    multiprocessing.get_context(sys.argv[2]).Process(target=target).start()
+"""
+    done = run(program, redis_url, method)
+    assert (done.stdout, done.stderr) == ("True HELD\n", "")
+    assert observer(redis_url).claims("x") == ()
+
+
+def test_locks_outlast_every_exit_handler_and_a_finished_holder_is_not_told(
+    run: Run, url: str, observer: Callable[[str], Observer]
+) -> None:
+    program = """
+atexit.register(lambda: say(is_taken(), lease.state, hf.lock("y").acquire().state))
+hf = holdfast.connect(url)
+lease = hf.lock("x", ttl_s=600).acquire()
+lease.on_lost(lambda: os._exit(9))
+threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
+"""
+    done = run(program, url)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "True HELD HELD\n", "")
+    assert observer(url).claims("x") == observer(url).claims("y") == ()
+
+
+HOLDS_IN_A_THREAD = """
+from holdfast.sync import last_release
+holdfast.connect(url)
+inside = threading.Event()
+
+def told(lease):
+    say(lease.state, is_taken())
+    if last_release.TELL_S < 60:
+        time.sleep(600)
+
+def blocking():
+    with holdfast.connect(url).lock("x", ttl_s=600) as lease:
+        lease.on_lost(lambda: told(lease))
+        inside.set()
+        time.sleep(600)
+
+async def on_a_loop():
+    lease = await holdfast.aio.connect(url).lock("x", ttl_s=600).acquire()
+    lease.on_lost(lambda: told(lease))
+    inside.set()
+    await asyncio.sleep(600)
+
+threading.Thread(target=blocking if sys.argv[2] == "sync" else lambda: asyncio.run(on_a_loop()), daemon=True).start()
+inside.wait()
+last_release.TELL_S = float(sys.argv[4])
+if sys.argv[3] == "sigterm":
+    signal.raise_signal(signal.SIGTERM)
+"""
+
+
+@pytest.mark.parametrize("end", ["exit", "sigterm"])
+@pytest.mark.parametrize("kind", ["sync", "aio"])
+def test_a_thread_that_still_runs_is_told_before_its_lock_is_released(
+    run: Run, redis_url: str, observer: Callable[[str], Observer], kind: str, end: str
+) -> None:
+    done = run(HOLDS_IN_A_THREAD, redis_url, kind, end, "60")
+    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGTERM * (end == "sigterm"), "LOST True\n", "")
+    assert observer(redis_url).claims("x") == ()
+
+
+def test_the_lock_of_a_thread_that_does_not_stop_is_left_to_expire(
+    run: Run, redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    assert run(HOLDS_IN_A_THREAD, redis_url, "sync", "sigterm", "0.01").returncode == -signal.SIGTERM
+    assert observer(redis_url).holders("x")
+
+
+def test_a_sigterm_that_the_program_puts_off_releases_nothing_until_then(
+    run: Run, redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    program = """
+lease = holdfast.connect(url).lock("x", ttl_s=600).acquire()
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+os.kill(os.getpid(), signal.SIGTERM)
+say(is_taken(), lease.state)
+signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+time.sleep(600)
+"""
+    done = run(program, redis_url)
+    assert (done.returncode, done.stdout) == (-signal.SIGTERM, "True HELD\n")
+    assert observer(redis_url).claims("x") == ()
+
+
+def test_a_daemon_is_told_that_its_lock_stayed_with_its_parent(run: Run, url: str) -> None:
+    program = """
+lease = holdfast.connect(url).lock("x").acquire()
+if os.fork():
+    os._exit(0)
+os.setsid()
+if os.fork():
+    os._exit(0)
+say(lease.state)
+os._exit(0)
+"""
+    done = run(program, url)
+    assert done.stdout == "LOST\n"
+    assert "became a daemon by a fork, and does not hold lock:x" in done.stderr
+
+
+CLOSES_DESCRIPTORS = """
+hf = holdfast.connect(url, patience_s=30)
+hf.lock("warm-up").acquire().release()
+os.closerange(3, 1000)
+files = [os.open(f"{sys.argv[2]}/file{number}", os.O_RDWR | os.O_CREAT) for number in range(20)]
+try:
+    hf.lock("x").acquire().release()
+    say("works")
+except holdfast.Misuse as error:
+    say("refused" if "closed the file descriptors" in str(error) else error)
+hf.close()
+for number, fd in enumerate(files):
+    assert os.path.samestat(os.fstat(fd), os.stat(f"{sys.argv[2]}/file{number}"))
+"""
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "redis", "quorum", "etcd", "postgres"])
+def test_descriptors_that_other_code_has_closed_are_neither_written_to_nor_closed(
+    run: Run, engine: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    done = run(CLOSES_DESCRIPTORS, request.getfixturevalue(f"{engine}_url"), str(tmp_path))
+    assert (done.returncode, done.stdout) == (0, "refused\n" if engine == "sqlite" else "works\n"), done.stderr
+    assert [file.stat().st_size for file in tmp_path.glob("file*")] == [0] * 20
