@@ -17,17 +17,22 @@ from .clock import monotonic
 T = TypeVar("T")
 
 SIGNALS_S = 1.0
-"""The longest single sleep of the main thread. Python runs signal handlers in that thread. A signal that comes just
-before the thread falls asleep does not wake it, so Ctrl-C or SIGTERM would have to wait for the end of a longer
-sleep."""
+"""The longest single sleep of an application's thread.
+
+An exception from another thread, such as a task queue's time limit, does not wake it. Nor does a signal that comes just
+before the main thread falls asleep. Both have to wait for the end of the sleep."""
+
+
+def is_background(thread: threading.Thread) -> bool:
+    """Return whether ``thread`` is one of holdfast's own, and runs no callback of the application."""
+    return thread.name.startswith("holdfast") and not thread.name.startswith(
+        ("holdfast-callback", "holdfast-partition")
+    )
 
 
 def longest_sleep_s() -> float:
-    """Return the maximum time in seconds that the calling thread should sleep in one go.
-
-    The limit is short for the main thread, because Python runs signal handlers there and a long sleep could delay them.
-    """
-    return SIGNALS_S if threading.current_thread() is threading.main_thread() else threading.TIMEOUT_MAX
+    """Return the maximum time in seconds that the calling thread should sleep in one go."""
+    return threading.TIMEOUT_MAX if is_background(threading.current_thread()) else SIGNALS_S
 
 
 class ThreadQueue(Generic[T]):

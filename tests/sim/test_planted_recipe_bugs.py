@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from holdfast.core import election, hand_over, held_leases
+from holdfast.core import election, hand_over, held_leases, lease_holder
 from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both
 from holdfast.core.locks.kept_lease import KeptLease
@@ -78,7 +78,7 @@ BUGS = {
         "lock-uses", "promises: a lease ends after max_hold_s", KeptLease, "suits", "spec is self.spec", "True"
     ),
     "an inner release frees a reentrant lock": Bug(
-        "lock-uses", "promises: only the outermost", held_leases.LeaseHolder, "take_out", "all(", "1 or all("
+        "lock-uses", "promises: only the outermost", lease_holder.LeaseHolder, "take_out", "all(", "1 or all("
     ),
     "a lease that Ctrl-C orphans is kept": Bug(
         "lock-uses", "progress", Renewer, "_release_orphan", "if not self.remove(claim_state):", "if True:"

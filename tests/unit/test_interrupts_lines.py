@@ -34,12 +34,10 @@ def outwards(frame: FrameType | None) -> Iterator[FrameType]:
 class Tracer:
     """Interrupts the running thread at the n-th line of ours that it comes to.
 
-    Not inside the engine, which is another machine elsewhere; nor in the few lines with which the end of a block looks
-    up what it is to release: a lease that they never come to stays with its thread.
+    Not inside the engine, which is another machine elsewhere.
     """
 
     OURS = str(Path(holdfast.__file__).parent)
-    LOOKS_UP = ("__exit__", "_leave", "release", "session", "pop_held", "local_values")
 
     def __init__(self, at: int) -> None:
         self.left = at
@@ -51,11 +49,8 @@ class Tracer:
             return None
         if any(outer.f_code.co_name == "__del__" for outer in outwards(frame)):  # where Python swallows it
             return None
-        looks_up = code.co_name in self.LOOKS_UP and "session.py" not in code.co_filename
-        looks_up = looks_up or code.co_filename.endswith("held_leases.py")
         # A tracer comes to a `with` again between the end of its block and its exit, where no interrupt ever comes.
-        looks_up = looks_up or "mutex:" in linecache.getline(code.co_filename, frame.f_lineno)
-        if event == "line" and not looks_up:
+        if event == "line" and "mutex:" not in linecache.getline(code.co_filename, frame.f_lineno):
             self.left -= 1
             if self.left < 0:
                 sys.settrace(None)

@@ -9,7 +9,7 @@ import pytest
 from apis import Api, go, held
 
 import holdfast
-from holdfast import AcquireTimeout, Misuse
+from holdfast import Misuse
 
 
 @pytest.fixture(params=["sync", "aio"])
@@ -54,7 +54,7 @@ def test_an_acquire_that_would_wait_for_its_own_thread_or_task_says_so_at_once(
             with pytest.raises(Misuse, match=way_out):
                 async with held(inner(hf, timeout_s=5)):
                     pass
-            with pytest.raises(AcquireTimeout, match=way_out):
+            with pytest.raises(Misuse, match=way_out):
                 await go(inner(hf).acquire(timeout_s=5))
             assert await go(inner(hf).try_acquire()) is None
             assert lease.is_held

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from holdfast import testing
 from holdfast.errors import AcquireTimeout, Unavailable
 from holdfast.model import ClaimView, Snapshot, Turnstile
 from holdfast.store.client import fill_lock as module
@@ -27,7 +28,11 @@ class Engine:
         self.error: type[Exception] | None = None
         self.waits: list[float] = []
         self.holders: Iterator[int] = itertools.repeat(7)
-        self.session = self.engine = self
+        self.session = self.engine = self.held_leases = self._spec = self
+        self.key = ""
+
+    def callers_lease(self, key: str) -> None:
+        return None
 
     def look(self, turnstile: Turnstile) -> Snapshot:
         claims = (ClaimView("id", next(self.holders), 1, True, "owner", b"", 1.0, 15.0),)
@@ -92,3 +97,10 @@ def test_only_the_first_waits_for_an_engine_that_does_not_answer(
     engine.error = None
     assert waits() == [0.0]
     assert waits() == [REACH_S]
+
+
+def test_a_function_that_fills_its_own_key_does_not_wait_for_itself() -> None:
+    with testing.client() as hf:
+        began = hf.clock.now()
+        with fill_lock(hf, "store", "key", 1.0), fill_lock(hf, "store", "key", 1.0):
+            assert hf.clock.now() == began

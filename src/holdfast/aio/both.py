@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Any
 
 from .. import foreign_locks
+from ..core.lease_holder import Acquisition
 from ..core.locks import both
 from ..core.locks import lease as leases
 from ..core.locks.options import LockSpec
@@ -14,6 +15,7 @@ from ..core.session import Session
 from ..errors import AcquireTimeout, Misuse
 from .lease import Lease
 from .lock import Lock
+from .tasks import sure_exit
 
 
 class Both:
@@ -112,6 +114,7 @@ class Both:
                 await self.__aexit__(None, None, None)
             raise
 
+    @sure_exit
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -119,7 +122,15 @@ class Both:
         if kept is not None and kept._stop_cancelling(error):  # asyncio only
             await kept._end_cancelled(self, error)
         pair = both.pop(*self._live(), self)
-        await both.release(pair, lambda: pair.lease.__aexit__(kind, error, trace), error)
+        await both.release(pair, lambda: pair.lease._leave(error), error)
+
+    async def _finish(self, acquisition: Acquisition | None) -> None:
+        """Do what an interrupted end of a block has left undone."""
+        if acquisition is not None and acquisition.is_open:
+            await self.__aexit__(None, None, None)
+        elif acquisition is not None and acquisition.owed is not None:
+            lease: Lease = acquisition.owed.lease
+            await lease.release()
 
     def _live(self) -> tuple[Session, LockSpec]:
         return self._new._client.session, self._new._spec  # pyright: ignore[reportPrivateUsage]

@@ -10,7 +10,7 @@ from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
 from ..core.session import lost_message
 from ..errors import LeaseLost
-from .tasks import AsyncLeaseBase
+from .tasks import AsyncLeaseBase, sure_exit
 
 
 class Lease(AsyncLeaseBase):
@@ -46,11 +46,20 @@ class Lease(AsyncLeaseBase):
         return await leases.wait_lost(self._session, self._claim_state, timeout_s)
 
     async def __aenter__(self) -> Self:
+        self._session.held_leases.enter(self)
         return self
 
+    @sure_exit
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        await self._leave(error)
+
+    async def _finish(self, _: object) -> None:
+        """Do what an interrupted end of a block has left undone."""
+        await self.release()
+
+    async def _leave(self, error: BaseException | None) -> None:
         if self._stop_cancelling(error):  # asyncio only
             await self._raise_loss(error)
         try:

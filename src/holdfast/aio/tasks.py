@@ -80,6 +80,11 @@ def check_function(function: F) -> F:
     return function
 
 
+def sure_exit(method: F) -> F:
+    """Return ``method``. A cancellation comes only where a task waits, so it cannot skip an ``__aexit__``."""
+    return method
+
+
 class AsyncLeaseBase(LeaseBase):
     """The base class of async leases.
 

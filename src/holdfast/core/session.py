@@ -18,6 +18,7 @@ from ..runtime import Mailbox, Runtime
 from .claim_state import ClaimState, confirms, trusted_s
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases
+from .own_waits import OwnWaits
 
 log = get_logger("holdfast.session")
 
@@ -45,6 +46,7 @@ class Session(EngineClient):
         self.held_leases = HeldLeases(runtime)
         self.leaving: set[ClaimState] = set()
         """The claims whose release is under way. SIGTERM may come before the request is sent."""
+        self.own_waits = OwnWaits(self)
         self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}
         """What keeps this client's members in their groups, by the group's address and the member's payload."""
         # Whether to subscribe to the server's notifications before acquiring the first lock. Engines that tie locks to
@@ -99,8 +101,6 @@ class Session(EngineClient):
     def new_id(self) -> str:
         """Return an id that no other process uses, not even a fork of this one."""
         return f"{self.runtime.inbox}.{next(self._numbers):x}"
-
-    # The following methods acquire locks.
 
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
         """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait.

@@ -7,6 +7,7 @@ simply block the thread and never suspend. So `drive` can run such a coroutine t
 from __future__ import annotations
 
 import queue
+import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
@@ -19,7 +20,7 @@ from ..clock import monotonic
 from ..contract import BlockingLink, Deliver, Request
 from ..errors import Unsupported
 from ..model import NEVER_S, Signal, Turnstile
-from ..thread_queue import ThreadQueue, longest_sleep_s
+from ..thread_queue import ThreadQueue, is_background, longest_sleep_s
 
 T = TypeVar("T")
 
@@ -180,7 +181,20 @@ class ThreadRuntime:
     mutex = staticmethod(threading.RLock)  # reentrant, because a signal handler may close the client or release a lock
     mailbox = staticmethod(ThreadMailbox)
 
+    @staticmethod
+    def is_only_thread() -> bool:
+        """Return whether the program has no thread or greenlet but the main thread, which is the one that runs."""
+        main = threading.main_thread()
+        if threading.current_thread() is not main or "greenlet" in sys.modules:
+            return False
+        own = {one.ident for one in threading.enumerate() if one is main or is_background(one)}
+        return own.issuperset(sys._current_frames())  # pyright: ignore[reportPrivateUsage]
+
     async def sleep(self, delay_s: float) -> None:
+        longest_s = longest_sleep_s()
+        while delay_s > longest_s:
+            time.sleep(longest_s)
+            delay_s -= longest_s
         time.sleep(delay_s)
 
     async def call(self, request: Request[T], timeout_s: float) -> T:

@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Any
 
 from .. import foreign_locks
+from ..core.lease_holder import Acquisition
 from ..core.locks import both
 from ..core.locks import lease as leases
 from ..core.locks.options import LockSpec
@@ -16,6 +17,7 @@ from ..errors import AcquireTimeout, Misuse
 from ..runtimes.threads import drive
 from .lease import Lease
 from .lock import Lock
+from .threads import sure_exit
 
 
 class Both:
@@ -111,11 +113,20 @@ class Both:
                 self.__exit__(None, None, None)
             raise
 
+    @sure_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         pair = both.pop(*self._live(), self)
-        drive(both.release(pair, lambda: pair.lease.__exit__(kind, error, trace), error))
+        drive(both.release(pair, lambda: pair.lease._leave(error), error))
+
+    def _finish(self, acquisition: Acquisition | None) -> None:
+        """Do what an interrupted end of a block has left undone."""
+        if acquisition is not None and acquisition.is_open:
+            self.__exit__(None, None, None)
+        elif acquisition is not None and acquisition.owed is not None:
+            lease: Lease = acquisition.owed.lease
+            lease.release()
 
     def _live(self) -> tuple[Session, LockSpec]:
         return self._new._client.session, self._new._spec  # pyright: ignore[reportPrivateUsage]

@@ -11,7 +11,7 @@ from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
 from ..errors import LeaseLost
 from ..runtimes.threads import drive
-from .threads import LeaseBase
+from .threads import LeaseBase, sure_exit
 
 
 class Lease(LeaseBase):
@@ -47,11 +47,20 @@ class Lease(LeaseBase):
         return drive(leases.wait_lost(self._session, self._claim_state, timeout_s))
 
     def __enter__(self) -> Self:
+        self._session.held_leases.enter(self)
         return self
 
+    @sure_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._leave(error)
+
+    def _finish(self, _: object) -> None:
+        """Do what an interrupted end of a block has left undone."""
+        self.release()
+
+    def _leave(self, error: BaseException | None) -> None:
         try:
             self.release()
         except LeaseLost as lost:

@@ -14,7 +14,7 @@ from typing import Any
 
 from .. import descriptors, exits, forks, pickling
 from ..contract import Capabilities, Engine
-from ..core.held_leases import LeaseHolder
+from ..core.lease_holder import LeaseHolder
 from ..core.locks.options import check_patience
 from ..core.locks.sticky import StickyLeases
 from ..core.renewal.helper import RenewalHelper

@@ -8,17 +8,18 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar
 
+from ..core.lease_holder import Acquisition
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
 from ..core.locks.kept_lease import StickyUse
 from ..core.locks.names import call_namer, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
 from ..core.session import Session
-from ..errors import AcquireTimeout
+from ..errors import AcquireTimeout, HoldfastError
 from ..runtimes.threads import drive
 from .lease import Lease, StickyLease
 from .lifetime import ClientBase
-from .threads import check_function
+from .threads import check_function, sure_exit
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -54,7 +55,7 @@ class Lock:
         returned lease is discarded.
 
         Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the engine could not be reached.
-        In both cases, the lock was not acquired.
+        In both cases, the lock was not acquired. Raises `Misuse` if the caller would certainly wait for itself.
         """
         if foreign:
             lock_options.refuse_acquire_options(foreign)
@@ -66,15 +67,17 @@ class Lock:
         ``block`` is the object on which a ``with`` statement was entered, if any. The lease is recorded with
         that object, so that its ``__exit__`` releases the right lease.
         """
-        spec = self._spec
-        lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None
-        if lease is None or not lease.is_held:
-            waits_s = spec.timeout_s if timeout_s is None else timeout_s
-            strategy = spec.strategy
-            if session.held_leases.any_held():
-                # The caller may already hold this very lock. Raise an error if waiting for it would deadlock. A caller
-                # that takes its read lock a second time must not wait at all.
-                strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
+        spec, held = self._spec, session.held_leases
+        may_hold = held.any_held()
+        lease: Lease | None = held.callers_lease(spec.key) if may_hold and spec.reentrant else None
+        if lease is not None:
+            held.push(spec.key, lease, block)
+            return lease
+        waits_s = spec.timeout_s if timeout_s is None else timeout_s
+        strategy = (
+            leases.strategy_for(session, spec, waits_s, in_block=block is not None) if may_hold else spec.strategy
+        )
+        try:
             if spec.sticky:
                 use = StickyUse()
                 lease = StickyLease(session, use, spec.on_unsure)
@@ -84,7 +87,15 @@ class Lock:
                 claim_state = leases.new_claim_state(session, spec)
                 lease = Lease(session, claim_state, spec.on_unsure)
                 drive(leases.acquire(session, claim_state, strategy, waits_s))
-        session.held_leases.push(spec.key, lease, block)
+            held.push(spec.key, lease, block)
+        except HoldfastError as error:
+            if isinstance(error, AcquireTimeout) and (why := session.own_waits.own_reason(spec.turnstile, spec.weight)):
+                error.add_note(why)
+            raise
+        except BaseException:
+            if lease is not None:
+                lease._give_up()  # pyright: ignore[reportPrivateUsage]
+            raise
         return lease
 
     def try_acquire(self) -> Lease | None:
@@ -96,8 +107,9 @@ class Lock:
 
     def _try(self, block: Lock | None = None) -> Lease | None:
         session, spec = self._client.session, self._spec
-        lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None
-        if lease is None or not lease.is_held:
+        held = session.held_leases
+        lease: Lease | None = held.callers_lease(spec.key) if spec.reentrant else None
+        if lease is None:
             if spec.sticky:
                 use = StickyUse()
                 lease = StickyLease(session, use, spec.on_unsure)
@@ -108,14 +120,14 @@ class Lock:
                 acquired = drive(leases.try_acquire(session, claim_state))
             if not acquired:
                 return None
-        session.held_leases.push(spec.key, lease, block)
+        held.push(spec.key, lease, block)
         return lease
 
     def release(self) -> None:
         """Release this lock. If the current thread has acquired it several times, undo only the latest acquisition.
 
         A thread can also clean up after another thread that ended without releasing the lock. This happens only if the
-        current thread does not hold the lock itself.
+        current thread does not hold the lock itself. To release a lock elsewhere, pass on its `Lease`.
 
         Raises `Misuse` if there is nothing to release, and `LeaseLost` if the lease had already been lost.
         """
@@ -136,13 +148,22 @@ class Lock:
                 self.__exit__(None, None, None)
             raise
 
+    @sure_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         session = self._client.session
         lease, last = leases.pop_held(session, self._spec, self)
         if last:
-            lease.__exit__(kind, error, trace)
+            lease._leave(error)
+
+    def _finish(self, acquisition: Acquisition | None) -> None:
+        """Do what an interrupted end of a block has left undone."""
+        if acquisition is not None and acquisition.is_open:
+            self.__exit__(None, None, None)
+        elif acquisition is not None and acquisition.owed is not None:
+            lease: Lease = acquisition.owed
+            lease.release()
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorate a function or method, so that each call of it holds the lock.
@@ -159,15 +180,8 @@ class Lock:
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             lock = self if namer is None else type(self)(self._client, self._spec.named(namer(*args, **kwargs)))
-            if lock._enter() is None:
-                return None  # type: ignore[return-value]
-            try:
-                result: R = function(*args, **kwargs)
-            except BaseException as error:
-                lock.__exit__(type(error), error, error.__traceback__)
-                raise
-            lock.__exit__(None, None, None)
-            return result
+            with _Call(lock) as lease:
+                return None if lease is None else function(*args, **kwargs)  # type: ignore[return-value]
 
         return locked
 
@@ -176,7 +190,7 @@ class Lock:
         spec = self._spec
         if spec.on_busy == "wait":
             return self.__enter__()
-        if spec.timeout_s is not None and not self._client.session.held_leases.leases(spec.key):
+        if spec.timeout_s is not None and not self._client.session.held_leases.stuck_leases(spec.key, for_ever=False):
             try:
                 return self.__enter__()
             except AcquireTimeout:
@@ -190,6 +204,32 @@ class Lock:
 
     def __repr__(self) -> str:
         return f"<Lock {self._spec.turnstile.address}>"
+
+
+class _Call:
+    """The block of one call of a decorated function. Entering it gives None if the call is to be skipped."""
+
+    __slots__ = ("_lease", "_lock")
+
+    def __init__(self, lock: Lock) -> None:
+        self._lock = lock
+
+    def __enter__(self) -> Lease | None:
+        lock = self._lock
+        self._lease = lock._enter()  # pyright: ignore[reportPrivateUsage]
+        return self._lease
+
+    @sure_exit
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        lock = self._lock
+        if self._lease is not None:
+            lock.__exit__(kind, error, trace)
+
+    def _finish(self, acquisition: Acquisition | None) -> None:
+        lock = self._lock
+        lock._finish(acquisition)  # pyright: ignore[reportPrivateUsage]
 
 
 if TYPE_CHECKING:

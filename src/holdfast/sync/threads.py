@@ -10,16 +10,18 @@ import functools
 import inspect
 import threading
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 from ..core.locks.lease import LeaseBase
 from ..core.session import Session
+from ..core.statements import SureExit
 from ..errors import Misuse
 
-__all__ = ["LeaseBase", "check_function", "new_lock"]
+__all__ = ["LeaseBase", "check_function", "new_lock", "sure_exit"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class OneCallAtATime:
@@ -49,6 +51,11 @@ class OneCallAtATime:
 def new_lock(_: Session) -> OneCallAtATime:
     """Return a mutex that serializes calls to one object from several threads. The session argument is unused."""
     return OneCallAtATime()
+
+
+def sure_exit(method: F) -> F:
+    """Decorate an ``__exit__``, so that the lock is released even if an exception from outside skips that method."""
+    return cast(F, SureExit(method))
 
 
 def check_function(function: Callable[P, R]) -> Callable[P, R]:

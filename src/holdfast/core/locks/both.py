@@ -126,7 +126,7 @@ async def acquire(
             # lock may have expired while we waited for the new one, so renew or reacquire it. That takes time, in which
             # the new one may have ended.
             if lease is not None and (await old.renew() or await old.acquire(0)) and lease.is_held:
-                held.push(_key(spec), PairedLease(session, old, lease), block)
+                held.include(spec.key, held.push(_key(spec), PairedLease(session, old, lease), block))
                 return lease
         except BaseException:
             if last(session, spec) is not pair_before:

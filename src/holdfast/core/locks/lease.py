@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal, NoReturn, TypeVar
 
-from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
+from ...errors import HoldfastError, LeaseLost, Misuse
 from ...exits import ThreadCallback
 from ...model import NEVER_S, State
 from ...pickling import OneInProcess
@@ -76,8 +76,7 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Record that the current thread or task has finished with the lock ``spec``. Raises `Misuse` if
-    it does not hold the lock.
+    """Record that the caller has finished with the lock ``spec``. Raises `Misuse` if it does not hold the lock.
 
     Return the lock's lease, and whether the caller must now release it on the server.
     """
@@ -91,19 +90,14 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 
 
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
-    """Choose how to wait for the lock ``spec``, for example by queueing or by polling.
-
-    Raises `Misuse` if the current thread or task already holds the lock and would deadlock. For an ``acquire()`` call
-    with a timeout, that error is `AcquireTimeout` instead.
-    """
+    """Choose how to wait for the lock ``spec``. Raises `Misuse` if the caller would certainly wait for itself."""
     held = session.held_leases
-    own = held.leases(spec.key)
-    other_side = held.leases(spec.other_side) if spec.other_side else []
+    own = held.stuck_leases(spec.key, for_ever=timeout_s is None)
+    other_side = held.stuck_leases(spec.other_side, for_ever=timeout_s is None) if spec.other_side else []
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # This thread or task is asking for a lock that it already holds. Outside a `with` statement, let it wait if its
-    # first lease will expire, for example with renewal turned off. The expiry frees the lock, so there is no deadlock.
+    # Outside a `with` statement, the caller may wait for a lease that expires, for example with renewal turned off.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -117,11 +111,10 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
             "lock, acquire the write lock, and then read your data again"
         )
     elif (len(own) + 1) * spec.weight > spec.turnstile.capacity:
-        way_out = "and would wait for itself: release it first; reentrant=True allows acquiring it again"
+        way_out = "and would wait for itself: release it first; reentrant=True lets the same work acquire it again"
     else:
         return _ReadAgain() if spec.other_side else spec.strategy
-    message = f"this thread or task already holds {spec.turnstile.address} {way_out}"
-    raise Misuse(message) if in_block or timeout_s is None else AcquireTimeout(message)
+    raise Misuse(f"this thread or task already holds {spec.turnstile.address} {way_out}")
 
 
 class _ReadAgain:
@@ -181,6 +174,11 @@ class LeaseBase(OneInProcess):
 
     def _held_claim_state(self) -> ClaimState:
         return self._claim_state
+
+    def _give_up(self) -> None:
+        """Release in the background a lease that was acquired, but never reached the application."""
+        if self._claim_state.admitted and not self._claim_state.ended:
+            self._session.renewer.release_unused(self._claim_state)
 
     @property
     def name(self) -> str:

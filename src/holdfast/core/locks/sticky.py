@@ -128,7 +128,7 @@ class StickyLeases:
         """
         self._report(use, spec, "waiting")
         while not self._is_user(use):
-            if await self.session.runtime.wait_signal(use.mailbox, deadline) is None:
+            if await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, deadline) is None:
                 raise AcquireTimeout(
                     f"{spec.turnstile.address} was not free in time: another thread or task of this client holds it"
                 )
@@ -236,6 +236,9 @@ class StickyBase(LeaseBase):
     @property
     def _is_ending(self) -> bool:
         return self._claim_state.is_ending
+
+    def _give_up(self) -> None:
+        self._abandon(self._claim_state)
 
     def _end_use(self) -> ClaimState | None:
         try:

@@ -75,7 +75,9 @@ class Queue:
                 # notification could be for the lost place, so stop trusting notifications.
                 trusts = False
                 continue
-            signal = await session.runtime.wait_signal(claim_state.mailbox, deadline)
+            signal = await session.own_waits.wait_signal(
+                claim_state.turnstile, claim_state.claim.weight, claim_state.mailbox, deadline
+            )
             if signal is None:
                 raise timeout_of(claim_state)
             left_s = claim_state.deadline - session.runtime.now()
@@ -86,12 +88,15 @@ class Queue:
 
 async def _retry(session: Session, claim_state: ClaimState, deadline: float, pauses: _Pauses) -> None:
     """Try to acquire the lock again and again, without queueing. Raises `AcquireTimeout` if that takes too long."""
-    attempt = 0
+    attempt, warn_at = 0, session.own_waits.warn_at(claim_state.turnstile, claim_state.claim.weight)
     while (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
         left_s = deadline - session.runtime.now()
         if left_s <= 0:
             raise timeout_of(claim_state)
         claim_state.report("waiting")
+        if warn_at < NEVER_S and session.runtime.now() >= warn_at:
+            warn_at = NEVER_S
+            session.own_waits.warn(claim_state.turnstile, claim_state.claim.weight)
         await session.runtime.sleep(min(left_s, pauses.pause_s(attempt, session.runtime.random())))
         attempt += 1
 

@@ -15,9 +15,10 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import AsyncGenerator, Generator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ...clock import monotonic
+from ...core.session import Session
 from ...errors import AcquireTimeout, HoldfastError, Unavailable
 from ...model import Snapshot, Turnstile
 from ...placement.hashing import xxh64
@@ -69,8 +70,7 @@ class _Wait:
     """The state of a caller that had a cache miss, and is waiting for another process to compute the value."""
 
     def __init__(self, first_wait_s: float, wait_s: float) -> None:
-        self._began = monotonic()
-        self._until = self._began + wait_s
+        self._until = monotonic() + wait_s
         self._holder: int | None = None
         self.timeout_s = first_wait_s
 
@@ -81,16 +81,17 @@ class _Wait:
         or if the holder has changed, since the previous holder probably failed.
         """
         now = monotonic()
-        if now < self._began + self.timeout_s / 2:
-            # The attempt to get the lock failed long before its timeout. That happens when the caller already holds the
-            # lock. Stop waiting, since the caller would be waiting for itself.
-            return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):
             return False
-        self._began, self._holder = now, holder
+        self._holder = holder
         self.timeout_s = min(self._until - now, RECHECK_S)
         return True
+
+
+def _is_callers(lock: Any, session: Session) -> bool:
+    """Return whether the caller is itself computing the value, and so would wait for itself."""
+    return session.held_leases.callers_lease(lock._spec.key) is not None
 
 
 def _lock_name(store: str, key: Key) -> str:
@@ -120,7 +121,7 @@ def _acquire(client: Client, name: str, wait_s: float) -> Lease | None:
         return None
     try:
         wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name), client.session
-        while lease is None:
+        while lease is None and not _is_callers(lock, session):
             try:
                 lease = lock.acquire(timeout_s=wait.timeout_s)
             except AcquireTimeout:
@@ -156,7 +157,7 @@ async def _async_acquire(client: AsyncClient, name: str, wait_s: float) -> Async
         return None
     try:
         wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name), client.session
-        while lease is None:
+        while lease is None and not _is_callers(lock, session):
             try:
                 lease = await lock.acquire(timeout_s=wait.timeout_s)
             except AcquireTimeout:

@@ -1,0 +1,225 @@
+"""The record of the locks that one thread or task has acquired."""
+
+from __future__ import annotations
+
+import weakref
+from contextlib import AbstractContextManager
+from typing import Any
+
+from ..messages import get_logger
+from ..model import NEVER_S, Signal
+from .claim_state import ClaimState
+from .origins import Origin
+
+log = get_logger("holdfast.session")
+
+REMEMBERED = 16
+"""How many ended leases a thread or task remembers, so that a late `Lock.release` can say how the lease ended."""
+
+
+class Acquisition:
+    """One successful acquire of a lock by a thread or task."""
+
+    __slots__ = ("block", "entered_with", "holder", "key", "lease", "listed_in", "origin", "owed")
+
+    def __init__(self, holder: LeaseHolder, key: str, lease: Any, block: object) -> None:
+        self.holder = holder
+        self.key = key
+        # `lease` is set to None if the application releases the lock before its ``with`` block exits.
+        self.lease = self.entered_with = lease
+        self.block = block  # the object of the `with` statement, or None after `acquire()`
+        self.origin: Origin | None = None  # None once another thread or task has entered the lease
+        self.listed_in: dict[str, list[Acquisition]] | None = None  # see `HeldLeases._in_generators`
+        self.owed: Any = None  # the lease that the end of the block has to release, once that end has begun
+
+    @property
+    def is_open(self) -> bool:
+        """Whether this acquisition has not been undone."""
+        return self in self.holder.held.get(self.key, ())
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lease is neither lost, nor released, nor about to be released in the background."""
+        return self.lease is not None and self.lease.is_held and not self.lease._is_ending
+
+    def post(self, signal: Signal) -> None:
+        """Forget an ``acquire()`` whose lease has ended, since nobody may ever call `Lock.release` for it."""
+        if self.lease._claim_state.ended:
+            self.holder.forget(self)
+
+    def unlist(self) -> None:
+        """Take this out of the acquisitions of generators. The caller holds the mutex."""
+        listed_in, self.listed_in = self.listed_in, None
+        if listed_in is not None:
+            listed_in[self.key].remove(self)
+            if not listed_in[self.key]:
+                del listed_in[self.key]
+
+
+class LeaseHolder:
+    """One thread or task in its role as a lock holder, with a record of the locks that it holds."""
+
+    __slots__ = ("_everyone", "_mutex", "ended", "held", "in_pool", "is_gone", "local_values")
+
+    def __init__(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
+        # Maps each lock's key to the acquisitions of that lock that have not been released yet, oldest first.
+        self.held: dict[str, list[Acquisition]] = {}
+        # Remembers locks that are no longer held, by key. The value is None if the lock was released. If the lock was
+        # lost, the value is the lost lease.
+        self.ended: dict[str, Any] = {}
+        self.is_gone = False
+        self.in_pool = False
+        # For an asyncio task, a weak reference to an object whose `has_ended()` tells us whether the task has
+        # finished. None for a thread.
+        self.local_values: weakref.ref[Any] | None = None
+        self._mutex = mutex  # needed because other threads also update this holder's list of locks
+        # Register in the set of all lock holders. That lets another thread release our locks if our own
+        # thread exits without doing so.
+        self._everyone = everyone
+        everyone.add(self)
+
+    def has_ended(self) -> bool:
+        """Return whether the thread or task has ended."""
+        # An asyncio task can finish long before its task-local storage, `local_values`, is
+        # garbage-collected. So check for both.
+        if self.is_gone or self.local_values is None:
+            return self.is_gone
+        local_values = self.local_values()
+        return local_values is None or bool(local_values.has_ended())
+
+    def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
+        """Prepare this record of held locks for use in a forked child process. The child needs it to exit any
+        ``with lock:`` block that was open during the fork.
+
+        The record joins ``everyone``, the child's set of lock holders, and is protected by the
+        child's ``mutex`` from now on.
+        """
+        # The thread or task that holds these locks runs only in the parent process, so mark it
+        # as gone in the forked child.
+        self.is_gone = True
+        self._mutex = mutex
+        self._everyone = everyone
+        everyone.add(self)
+
+    def leave(self) -> None:
+        """Record that the thread or task that this object tracks has ended. Any locks that it
+        still holds count as abandoned.
+        """
+        self.is_gone = True
+        if not self.held:
+            self._everyone.discard(self)
+            return
+        for acquisition in [acquisition for held in list(self.held.values()) for acquisition in held]:
+            claim_state = getattr(acquisition.lease, "_claim_state", None)
+            if type(claim_state) is ClaimState:
+                claim_state.observer = AbandonedLeaseWatch()
+            elif claim_state is not None:
+                # A thread or task has ended without releasing this lock, so warn if other clients wait for
+                # it. The lock has `sticky=True`, so one lease serves many acquisitions. Watch only the
+                # acquisition that was never released.
+                claim_state.abandoned_watch = AbandonedLeaseWatch()
+
+    def add(self, key: str, new: Acquisition) -> None:
+        """Record that the running thread or task has acquired a lock."""
+        if key not in self.held:
+            # Only the running thread or task adds keys here, so no mutex is needed.
+            self.held[key] = [new]
+            return
+        with self._mutex:
+            self.held.setdefault(key, []).append(new)
+
+    def top(self, key: str, block: object = None) -> Acquisition | None:
+        """Return this thread's or task's latest unreleased acquisition of the lock ``key``, or None.
+
+        If ``block`` is given, it is the lock object of a ``with`` statement. Only acquisitions made by
+        ``with block:`` are then considered.
+        """
+        for acquisition in reversed(self.held.get(key, ())):
+            if acquisition.lease is not None if block is None else acquisition.block is block:
+                return acquisition
+        return None
+
+    def take_out(
+        self, key: str, block: object, found: Acquisition | None, others: list[Acquisition]
+    ) -> tuple[Any, bool]:
+        """Record one release of the lock ``key``, which undoes ``found``. Raises KeyError if there is nothing to undo.
+
+        Return ``(lease, must_release)``. A lease is released only when no acquisition has it, here or among ``others``.
+        """
+        with self._mutex:
+            if block is None and key not in self.held:
+                lost = self.ended.pop(key)
+                return lost, lost is not None
+            if found is None or not found.is_open:
+                found = self.top(key, block)
+            ending = found
+            if found is not None and found.lease is None:
+                # Inside `with lock:`, the application called `lock.release()` by hand, and the block is now ending. If
+                # it also called `lock.acquire()` afterwards, release that new lease instead.
+                self._remove(key, found)
+                found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
+            if found is None or ending is None:
+                raise KeyError(key)
+            lease = found.lease
+            is_last = all(one is found or one.lease is not lease for one in (*self.held[key], *others))
+            ending.owed = lease if is_last else None
+            if block is None and found.block is not None:
+                found.lease = None
+            else:
+                self._remove(key, found)
+            return lease, is_last
+
+    def forget(self, over: Acquisition) -> None:
+        with self._mutex:
+            if over.is_open:
+                self._remove(over.key, over)
+                self.ended[over.key] = over.lease if over.lease._claim_state.ended == "lost" else None
+                if len(self.ended) > REMEMBERED:
+                    self.ended.pop(next(iter(self.ended)), None)
+
+    def _remove(self, key: str, old: Acquisition) -> None:
+        old.unlist()
+        held = self.held[key]
+        if len(held) > 1:
+            held.remove(old)
+        else:
+            del self.held[key]
+            if self.is_gone and not self.held:
+                self._everyone.discard(self)
+        claim_state = getattr(old.lease, "_claim_state", None) if old.block is None else None
+        if claim_state is not None and old in claim_state.end_mailboxes:
+            claim_state.end_mailboxes.remove(old)
+
+
+class AbandonedLeaseWatch:
+    """An observer that logs a warning when other clients wait for an abandoned lock.
+
+    A lock is abandoned if the thread or task that holds it has ended without releasing it. The warning comes once
+    the other clients have waited for the length of the lock's TTL.
+    """
+
+    __slots__ = ("_wanted_at",)
+
+    def __init__(self) -> None:
+        self._wanted_at = 0.0
+
+    def on_wanted(self, claim_state: ClaimState) -> None:
+        """Log a warning if other clients have waited for the lock for a long time."""
+        if not self._wanted_at:
+            self._wanted_at = claim_state.deadline
+        elif claim_state.deadline >= self._wanted_at + claim_state.claim.ttl_s:
+            self._wanted_at = NEVER_S
+            log.warning(
+                "others wait for %s, but the thread or task that holds it has ended without releasing it: "
+                "call the lock's release() from another thread or task of this process",
+                claim_state.turnstile.address,
+            )
+
+    def may_release(self, claim_state: ClaimState) -> bool:
+        """Return whether the client may automatically release a lock whose thread has exited. The answer is always no,
+        because another thread may still be using the lock.
+        """
+        return False
+
+    def on_ended(self, claim_state: ClaimState) -> None:
+        """Do nothing. This callback runs when a lock's lease ends, and there is nothing to clean up."""

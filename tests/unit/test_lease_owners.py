@@ -1,0 +1,281 @@
+"""A lease belongs to whoever has it. Unrelated work in the thread that acquired it waits, and never gets in."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import gc
+import subprocess
+import sys
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+import pytest
+from apis import Api, go, held
+
+import holdfast
+from holdfast import AcquireTimeout, Misuse, sync, testing
+from holdfast.core import origins, own_waits, statements
+from holdfast.engines.memory import MemoryEngine
+from holdfast.lab.servers import eventually
+
+KINDS: dict[str, Callable[..., Any]] = {
+    "lock": lambda hf, **options: hf.lock("x", **options),
+    "sticky": lambda hf, **options: hf.lock("x", sticky=True, **options),
+    "semaphore": lambda hf, **options: hf.semaphore("x", 1, **options),
+    "writer": lambda hf, **options: hf.rwlock("x", **options).write(),
+}
+
+
+@pytest.fixture
+def hf() -> Iterator[sync.Client]:
+    with sync.Client(MemoryEngine()) as client:
+        yield client
+    assert not statements.opening
+
+
+@pytest.fixture
+def pool() -> Iterator[ThreadPoolExecutor]:
+    with ThreadPoolExecutor(1) as one_thread:
+        yield one_thread
+
+
+def in_block(lock: Any) -> Generator[Any]:
+    with lock as lease:
+        yield lease
+
+
+def in_lease(lock: Any) -> Generator[Any]:
+    with lock.acquire() as lease:
+        yield lease
+
+
+def by_calls(lock: Any) -> Generator[Any]:
+    lease = lock.acquire()
+    try:
+        yield lease
+    finally:
+        lease.release()
+
+
+WAYS = [in_block, in_lease, by_calls]
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("apart_by", ["context", "job"])
+def test_the_next_request_in_the_same_thread_waits(
+    hf: sync.Client, pool: ThreadPoolExecutor, apart_by: str, kind: str, way: Any, reentrant: bool
+) -> None:
+    def run(call: Callable[..., Any], *args: Any) -> Any:
+        return pool.submit(call, *args).result() if apart_by == "job" else contextvars.copy_context().run(call, *args)
+
+    lock = KINDS[kind](hf, reentrant=reentrant, timeout_s=0.01)
+    first = contextmanager(way)(lock)
+    lease = run(first.__enter__)
+    assert run(lock.try_acquire) is None
+    with pytest.raises(AcquireTimeout, match="acquired it earlier"):
+        run(contextmanager(way)(lock).__enter__)
+    assert lease.is_held
+    first.__exit__(None, None, None)
+    assert lease.state == "RELEASED"
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_same_work_enters_again(hf: sync.Client, pool: ThreadPoolExecutor, way: Any) -> None:
+    lock = hf.lock("x", reentrant=True, timeout_s=0)
+
+    async def on_a_loop() -> Any:
+        return again()
+
+    def again() -> Any:
+        with lock as lease:
+            return lease
+
+    def work() -> None:
+        with ExitStack() as stack:
+            lease = stack.enter_context(contextmanager(way)(lock))
+            for number in range(100):
+                hf.lock(f"other{number}").acquire().release()
+            assert again() is asyncio.run(on_a_loop()) is lease
+            assert lease.is_held
+        assert not lease.is_held
+
+    work()
+    pool.submit(work).result()
+    with lock as outer:
+        assert contextvars.Context().run(again) is outer
+
+
+def test_the_steps_of_a_django_request_are_one_work(hf: sync.Client) -> None:
+    from asgiref.sync import sync_to_async
+
+    lock = hf.lock("x", reentrant=True)
+    attempt = sync_to_async(lock.try_acquire)
+
+    async def main() -> None:
+        other = asyncio.get_running_loop().create_task
+        before = contextvars.copy_context()
+        lease = await attempt()
+        assert await attempt() is lease is not None
+        assert await other(attempt(), context=before) is None
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("way", [in_block, in_lease])
+def test_a_generator_keeps_its_lock_in_whichever_thread_resumes_it(
+    hf: sync.Client, pool: ThreadPoolExecutor, way: Any
+) -> None:
+    lock = hf.lock("x", reentrant=True, timeout_s=0)
+
+    def steps() -> Generator[None]:
+        with lock if way is in_block else lock.acquire() as lease:
+            yield
+            with lock as inner:
+                assert inner is lease
+            assert lease.is_held
+            with pytest.raises(Misuse, match="wait for itself"):
+                hf.lock("x").acquire(timeout_s=0)
+
+    running = steps()
+    next(running)
+    pool.submit(list, running).result()
+    assert not hf.session.claim_states
+    assert not hf.session.held_leases.any_held()
+
+
+def test_generators_that_share_a_semaphore_and_a_thread_each_release_their_own_permit(hf: sync.Client) -> None:
+    permits = hf.semaphore("x", 3)
+    with permits as outer:
+        first, second = in_block(permits), in_block(permits)
+        leases = [outer, next(first), next(second)]
+        first.close()
+        assert [lease.is_held for lease in leases] == [True, False, True]
+    assert [lease.is_held for lease in leases] == [False, False, True]
+    second.close()
+
+
+def test_a_discarded_generator_releases_its_lock(hf: sync.Client, pool: ThreadPoolExecutor) -> None:
+    lease = pool.submit(next, in_block(hf.lock("x"))).result()
+    eventually(lambda: not lease.is_held)
+
+
+def test_a_producer_that_passes_its_permits_on_waits_for_the_next(api: Api) -> None:
+    async def main() -> None:
+        hf = api.connect("memory://producer")
+        permits, claims = hf.semaphore("x", 2), hf.session.claim_states
+
+        def when_wanted(lease: Any) -> None:
+            eventually(lambda: len(claims) == 3)
+            if api.name == "sync":
+                lease.release()
+            else:
+                asyncio.run_coroutine_threadsafe(lease.release(), loop).result()
+
+        loop = asyncio.get_running_loop()
+        leases = [await go(permits.acquire()) for _ in range(2)]
+        worker = loop.run_in_executor(None, when_wanted, leases[0])
+        assert (await go(permits.acquire())).is_held
+        await worker
+        await go(hf.close() if api.name == "sync" else hf.aclose())
+
+    asyncio.run(main())
+
+
+def test_a_lease_that_another_thread_has_entered_is_that_threads(hf: sync.Client, pool: ThreadPoolExecutor) -> None:
+    lock = hf.lock("x", reentrant=True, timeout_s=0)
+    lease = pool.submit(lock.acquire).result()
+    with lease:
+        with lock as inner:
+            assert inner is lease
+        assert lease.is_held
+    lease = lock.acquire()
+    pool.submit(lease.__enter__).result()
+    assert lock.try_acquire() is None
+
+
+def test_a_blocking_lock_that_another_task_of_the_loop_holds_is_a_certain_deadlock(hf: sync.Client) -> None:
+    async def request() -> None:
+        with hf.lock("x", reentrant=True, timeout_s=0):
+            await asyncio.sleep(0)
+
+    async def main() -> list[Any]:
+        return list(await asyncio.gather(request(), request(), return_exceptions=True))
+
+    assert [type(result) for result in asyncio.run(main())] == [type(None), Misuse]
+
+
+def test_a_program_with_one_thread_is_told_at_once_that_it_acquires_twice() -> None:
+    program = "import holdfast; lock = holdfast.connect('memory://').lock('x'); lock.acquire(); lock.acquire()"
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=100, check=False)
+    assert "Misuse: this thread or task already holds lock:x" in ran.stderr
+
+
+@pytest.mark.parametrize("options", [{}, {"sticky": True}, {"strategy": holdfast.Poll(1)}])
+def test_a_long_wait_for_ones_own_lease_is_logged_once(
+    api: Api, caplog: pytest.LogCaptureFixture, options: dict[str, Any]
+) -> None:
+    async def scenario(hf: Any) -> None:
+        lock = hf.lock("x", **options)
+        await go(lock.acquire())
+        for timeout_s, warnings in ((4, 0), (20, 1), (20, 1)):
+            with pytest.raises(AcquireTimeout):
+                await go(lock.acquire(timeout_s=timeout_s))
+            assert caplog.text.count("still waiting for lock:x: this thread or task acquired it earlier") == warnings
+
+    api.run(scenario)
+
+
+@pytest.mark.parametrize("kind", ["lock", "election"])
+def test_a_notebook_cell_that_runs_again_is_told_of_its_earlier_client(
+    api: Api, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr(own_waits, "WARN_AFTER_S", 0.0)
+    clients: list[Any] = []
+
+    async def cell(timeout_s: float | None) -> None:
+        clients.append(hf := api.connect("memory://notebook"))
+        await go((hf.lock("x").acquire if kind == "lock" else hf.election("x").campaign)(timeout_s=timeout_s))
+
+    async def main() -> None:
+        await cell(None)
+        for timeout_s in (0.05, 0.5, 5):
+            with pytest.raises(AcquireTimeout):
+                await asyncio.create_task(cell(timeout_s))
+            if caplog.text:
+                break
+        for hf in clients:
+            await go(hf.close() if api.name == "sync" else hf.aclose())
+
+    asyncio.run(main())
+    assert f"still waiting for {kind}:x: an earlier client of this process holds it" in caplog.text
+
+
+def test_a_wait_for_another_process_is_not_logged(api: Api, caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(hf: Any) -> None:
+        async with held(hf.lock("x")):
+            with pytest.raises(AcquireTimeout):
+                await go(hf.other().lock("x").acquire(timeout_s=20))
+        assert not caplog.text
+
+    api.run(scenario)
+
+
+def test_locks_taken_hand_over_hand_leave_no_growing_list_in_the_context() -> None:
+    def walk() -> int:
+        with testing.client() as hf:
+            lease = hf.lock("0").acquire()
+            for number in range(1, 200):
+                lease, before = hf.lock(str(number)).acquire(), lease
+                before.release()
+            mark, length = origins._last_mark.get(), 0
+            while mark is not None:
+                mark, length = mark.before, length + 1
+            return length
+
+    gc.collect()
+    assert 0 < contextvars.Context().run(walk) < 30
