@@ -12,7 +12,7 @@ from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.steps import Call
 from holdfast.lab.checkers import Verdict
-from holdfast.model import Turnstile
+from holdfast.model import ClaimView, Snapshot, Turnstile
 
 from .documents_server import DocumentServer, Written
 
@@ -38,7 +38,7 @@ def check(server: DocumentServer) -> Verdict:
     return verdict
 
 
-def _look(server: DocumentServer, one: Written, turnstile: Turnstile, wall: float) -> Sequence[Any]:
+def _look(server: DocumentServer, one: Written, turnstile: Turnstile, wall: float) -> Sequence[ClaimView]:
     store = type(server.store)()
     store.write(one.key, one.text, None, 0.0)
 
@@ -50,4 +50,5 @@ def _look(server: DocumentServer, one: Written, turnstile: Turnstile, wall: floa
 
     environment = Environment(lambda: 7.0, lambda: 0.0, lambda: 0.5, "newcomer", server.new_id)
     client = DocumentClient(environment, "", "newcomer", lambda at: None)
-    return run(DocumentEngine(store).look(turnstile).body(client, 10.0), exchange).claims
+    found: Snapshot = run(DocumentEngine(store).look(turnstile).body(client, 10.0), exchange)
+    return found.claims
