@@ -72,13 +72,32 @@ def served(app: Any) -> Iterator[httpx.Client]:
         thread.join(20)
 
 
-def test_of_many_requests_one_charges_the_invoice_of_the_guide(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("path", "requests", "answers"),
+    [
+        ("/invoices/7/charge", 20, [False] * 19 + [True]),
+        ("/orders/7/ship", 45, list(range(1, 46))),  # more than the pool has threads
+        ("/stock/7/reserve", 20, list(range(1, 21))),
+    ],
+)
+def test_overlapping_requests_take_turns_in_the_recipes_of_the_guide(
+    url: str, monkeypatch: pytest.MonkeyPatch, path: str, requests: int, answers: list[int]
+) -> None:
     monkeypatch.setenv("HOLDFAST_URL", url)
     page: dict[str, Any] = {}
-    exec(next(iter(blocks(ROOT / "docs/integrations/fastapi.md"))).text, page)  # later blocks have other applications
-    with served(page["app"]) as http, ThreadPoolExecutor(10) as pool:
-        charged = list(pool.map(lambda _: http.post("/invoices/7/charge").json(), range(20)))
-    assert charged.count(True) == 1  # and who waited for too long was told so
+    for block in blocks(ROOT / "docs/integrations/fastapi.md")[:3]:  # later blocks have other applications
+        exec(compile(block.text, "fastapi.md", "exec", dont_inherit=True), page)
+
+    def post(_: int) -> int:
+        while (response := http.post(path)).status_code in (409, 503):  # on a busy machine, 5 s can be too short
+            pass
+        return int(response.raise_for_status().json())
+
+    with page["blocking"], served(page["app"]) as http, ThreadPoolExecutor(requests) as pool:
+        # The second half arrives when threads of the server's pool have acquired leases that are still in use.
+        first = pool.map(post, range(requests // 2))
+        got = [next(first), *pool.map(post, range(requests - requests // 2)), *first]
+    assert sorted(got) == answers
 
 
 def charged_at_once(http: httpx.Client, number: str) -> httpx.Response:
