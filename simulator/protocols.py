@@ -15,6 +15,7 @@ from .backends.quorum import Quorum
 from .backends.redis import Redis, RedisLayout1
 from .backends.sqlite import Sqlite
 from .backends.store_nodes import CacheNodes, ListedNodes, StoreNodes
+from .backends.store_redis import RedisNodes
 from .constants import CORE
 from .evictor import EVICTIONS
 from .plan import Plan, Ranges, make
@@ -37,6 +38,7 @@ from .workloads.rate_limits import RateLimit
 from .workloads.sticky_locks import Sticky
 from .workloads.store_caches import StoreCache
 from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
+from .workloads.store_days import StoreDays, StoreHours
 from .workloads.stores import Store, StoreList
 
 
@@ -86,6 +88,8 @@ STORES = (
     Kind(StoreList, ListedNodes),
     Kind(StoreCounter, ReliableNodes),
     Kind(StrictCounter, StoreNodes),
+    Kind(StoreHours, StoreNodes),
+    Kind(StoreDays, StoreNodes),
 )
 
 KINDS: dict[str, Kind] = {
@@ -94,6 +98,7 @@ KINDS: dict[str, Kind] = {
     for workload in RECIPES
     if workload.runs_on(backend.capabilities)
 } | {kind.workload.protocol: kind for kind in STORES}
+KINDS |= {f"{one.protocol}@{RedisNodes.name}": Kind(one, RedisNodes) for one in (Store, StoreHours, StoreDays)}
 KINDS["contention@postgres"] = Kind(Contention, PostgresWithTurns)
 KINDS |= {f"{one.protocol}@{TiedPostgres.name}": Kind(one, TiedPostgres) for one in (Lock, Semaphore, Election, Group)}
 

@@ -42,6 +42,8 @@ class StoreNodes(Backend):
       node is wiped. The missed writes thus lose another replica.
     * ``refuse``: a node answers reads and refuses writes.
     * ``amnesia``: all nodes restart without their data, at once or one after the other within seconds.
+    * ``long bounce``, ``long halt``, ``long part``: an outage that is measured in graces. It is skipped unless all
+      nodes are well.
     """
 
     name = "store"
@@ -65,10 +67,7 @@ class StoreNodes(Backend):
         random = Random(f"{environment.plan.seed}:nodes")
         names = "abcde"[: len(clocks)]
         synced = random.random() < 0.3
-        self.servers = {
-            name: StoreServer(environment.scheduler, clock, name, synced=synced)
-            for name, clock in zip(names, clocks, strict=True)
-        }
+        self.servers = {name: self._server(clock, name, synced) for name, clock in zip(names, clocks, strict=True)}
         self.known: dict[str, Server] = {name: Server(f"redis://{name}") for name in names}
         self.map_cell = MapCell(self._founded(random))
         self.clients: dict[int, StoreClient] = {}
@@ -77,6 +76,9 @@ class StoreNodes(Backend):
         """
         self.lost = False
         """Whether all nodes have lost their data. A store that needs quorums may then be unavailable for good."""
+
+    def _server(self, clock: Clock, name: str, synced: bool) -> StoreServer:
+        return StoreServer(self.environment.scheduler, clock, name, synced=synced)
 
     def _founded(self, random: Random) -> StoreMap:
         """Create a store on some of the simulated nodes, and return its configuration.
@@ -87,7 +89,7 @@ class StoreNodes(Backend):
         first = dict(list(self.known.items())[: random.randint(max(2, replicas), len(self.known))])
         map = StoreMap(NAME, "sim", first, replicas, write, read, PARTITIONS)
         for name in first:
-            self.servers[name].node.do(JoinStore(map.origin, markers.SERVING, new_incarnation(name)))
+            self.servers[name].execute(JoinStore(map.origin, markers.SERVING, new_incarnation(name)))
         return map
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
@@ -99,6 +101,8 @@ class StoreNodes(Backend):
     def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
         server = list(self.servers.values())[number]
         match fault.kind:
+            case "long bounce" | "long halt" | "long part":
+                return self.broken(number, fault._replace(kind=fault.kind[5:])) if self.is_whole else None
             case "bounce" | "wipe":
                 return self._stop(server, wipe=fault.kind == "wipe")
             case "amnesia":

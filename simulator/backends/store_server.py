@@ -61,7 +61,7 @@ class Disk(MemoryKeyValues):
 
 
 class StoreServer:
-    """The simulated server of one node of a store.
+    """The simulated server of one node of a store. Its requests are executed by the node in Python.
 
     If ``synced``, a restart loses nothing. Otherwise the node returns to its latest snapshot.
     """
@@ -74,11 +74,10 @@ class StoreServer:
         self._synced = synced
         self._starts = 0
         self._started_at = -math.inf
+        self._saved_at = -1
         self._disk = Disk(self.now_ms)
         self.node = StoreNode(self._disk, self.now_ms)
         self.start()
-        if not synced:
-            self._save()
 
     def now_ms(self) -> int:
         return int(self.clock.wall() * 1000)
@@ -100,23 +99,35 @@ class StoreServer:
         have not reached its disk.
         """
         assert self.process is not None
+        self._save_if_due()
         self._scheduler.kill(self.process)
         self.process = None
         if wipe:
             self.wipe()
         elif not self._synced:
-            self._disk.restore()
+            self._restore()
 
     def wipe(self) -> None:
         """Delete all data of this simulated server, both in memory and on disk."""
         self._disk.clear()
         self._disk.save()
 
-    def _save(self, _: object = None) -> None:
-        """Save the simulated server's data to its disk, and schedule the next save in `SAVED_S` seconds."""
-        if self.process is not None:
-            self._disk.save()
-        self._scheduler.at(self._scheduler.now + SAVED_S, None, self._save)
+    def _save_if_due(self) -> None:
+        """Take the snapshot that was due last. Nothing has changed since then, so idle hours need no timer."""
+        due = int(self._scheduler.now / SAVED_S)
+        if not self._synced and due > self._saved_at:
+            self._saved_at = due
+            self._save()
+
+    def _save(self) -> None:
+        self._disk.save()
+
+    def _restore(self) -> None:
+        self._disk.restore()
+
+    def execute(self, request: NodeRequest) -> Any:
+        """Execute a request at once, outside the simulated network, and return the reply."""
+        return self.node.do(request)
 
     def loses_data(self, *, wipe: bool) -> bool:
         """Return whether a restart of this node loses data."""
@@ -152,6 +163,7 @@ class StoreServer:
         its callback for the replies.
         """
         requests, route, process, receive = call
+        self._save_if_due()
         answers = [self._do(request) for request in requests]
         trouble = next((answer for answer in answers if isinstance(answer, HoldfastError)), None)
         route.carry(process, receive, node_error(self.name, trouble, answers) if trouble else answers)
@@ -163,7 +175,7 @@ class StoreServer:
         if self.refuses == READ_ONLY and isinstance(request, DropRecords | DropHints):
             return Unavailable(self.refuses)
         try:
-            answer = self.node.do(request)
+            answer = self.execute(request)
         except Unavailable as refused:
             return 0 if isinstance(request, StoreHints) else refused
         if isinstance(request, ProbeNode):

@@ -5,7 +5,7 @@ Afterwards, the history of each key is checked for linearizability.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, ClassVar, cast
 
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, Unavailable
@@ -110,12 +110,15 @@ class Store(Workload):
             await host.runtime.sleep(2.0)
             if nodes.is_whole:
                 break
-        keys = host.plan.keys
-        for key in KEYS[:keys]:
+        for key in self.keys(host.plan):
             for _ in range(2 if nodes.lost else 30):
                 if await read(host, key):
                     break
                 await host.runtime.sleep(1.0)
+
+    def keys(self, plan: Plan) -> Iterable[str]:
+        """Return the keys that a run uses."""
+        return KEYS[: plan.keys]
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         return [progress.check(events), linearizable.check(events)]
@@ -168,9 +171,10 @@ def to_bytes(value: int | None) -> bytes | None:
     return None if value is None else b"%d" % value
 
 
-def to_number(record: Record) -> int | None:
-    """Return the number in a record, or None if the record is a deletion."""
-    return None if record.value is None else int(record.value)
+def to_number(client: StoreClient, record: Record) -> int | None:
+    """Return the number in a record, or None if it was deleted or has expired."""
+    value = record.value_at(client.registers.wall_ms())
+    return None if value is None else int(value)
 
 
 async def read(host: Host, key: str) -> bool:
@@ -183,21 +187,22 @@ async def read(host: Host, key: str) -> bool:
         until = client.now() + WITHIN_S
         record = await client.run(client.registers.get(key.encode(), until), WITHIN_S)
         host.memory[key] = record
-        return {"value": to_number(record), "stamp": list(record.stamp)}
+        return {"value": to_number(client, record), "stamp": list(record.stamp)}
 
     return await recorded(host, "read", key, act)
 
 
-async def write(host: Host, key: str, value: int | None) -> bool:
-    """Write ``value`` to ``key`` in the store, from the simulated machine ``host``. A value of None deletes the key."""
+async def write(host: Host, key: str, value: int | None, ttl_s: float = 0.0) -> bool:
+    """Write ``value`` to ``key``, for ``ttl_s`` seconds or for ever. A value of None deletes the key."""
     client = client_of(host)
+    lifetime = {"ttl_s": ttl_s} if ttl_s else {}
 
     async def act() -> dict[str, Any]:
-        item = WriteItem(key.encode(), to_bytes(value))
+        item = WriteItem(key.encode(), to_bytes(value), int(ttl_s and client.registers.wall_ms() + ttl_s * 1000))
         stamp = await client.run(client.registers.set(item, client.now() + WITHIN_S), WITHIN_S)
         return {"stamp": list(stamp)}
 
-    return await recorded(host, "write", key, act, value=value)
+    return await recorded(host, "write", key, act, value=value, **lifetime)
 
 
 async def compare_and_set(host: Host, key: str) -> bool:
@@ -210,14 +215,14 @@ async def compare_and_set(host: Host, key: str) -> bool:
     seen: Record | None = host.memory.get(key)
     if seen is None:
         return False
-    expects = to_number(seen)
+    expects = to_number(client, seen)
     version = None if expects is None else seen.stamp
 
     async def act() -> dict[str, Any]:
         item = WriteItem(key.encode(), to_bytes(value))
         done, stands = await client.run(client.registers.cas(item, version, client.now() + WITHIN_S), WITHIN_S)
         host.memory[key] = stands
-        if not done and to_number(stands) == expects:
+        if not done and to_number(client, stands) == expects:
             # The key has the expected value, but was rewritten with a new version. The values do not differ, so log
             # this failure as a refusal rather than a mismatch.
             return {"outcome": "refused"}
@@ -246,7 +251,7 @@ async def under_token(host: Host, key: str) -> bool:
 
     async def get() -> dict[str, Any]:
         operation = client.registers.get_fenced(key.encode(), token, client.now() + WITHIN_S)
-        return {"value": to_number(await client.run(operation, WITHIN_S))}
+        return {"value": to_number(client, await client.run(operation, WITHIN_S))}
 
     return await recorded(host, "fenced read", key, get, token=token)
 

@@ -27,7 +27,8 @@ from ..data.requests import MOST_HINTS, MOST_TURNS
 
 _NUMBERS = (
     f"local LAYOUT, RECORDS, HEAD = '{marker.LAYOUT.decode()}', {record.LAYOUT}, {record.HEAD_BYTES}\n"
-    f"local GRACE, MOST_HINTS, MOST_TURNS = {record.GRACE_MS}, {MOST_HINTS}, {MOST_TURNS}"
+    f"local MOST_HINTS, MOST_TURNS = {MOST_HINTS}, {MOST_TURNS}\n"
+    f"local GRACE = {record.GRACE_MS}"
 )
 
 _BASE = r"""
