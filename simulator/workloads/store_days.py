@@ -34,7 +34,7 @@ class StoreHours(Store):
 
     protocol = "store-hours"
     tasks: ClassVar[tuple[int, ...]] = (1,)
-    graces_s: ClassVar[tuple[int, ...]] = (120, 180)
+    graces_s: ClassVar[tuple[int, ...]] = (100, 100, 150)
     graces: ClassVar[int] = 4
     """How many graces a run lasts."""
     pause_graces: ClassVar[float] = 0.06
@@ -119,11 +119,11 @@ class StoreHours(Store):
 
 
 class StoreDays(StoreHours):
-    """Clients with ``keep=False`` live through a day with the real grace. One repairs at least twice an hour."""
+    """Clients with ``keep=False`` live through half a day with the real grace. One repairs at least twice an hour."""
 
     protocol = "store-days"
     graces_s = (GRACE_MS // 1000,)
-    graces = 24
+    graces = 12
     pause_graces = 0.25
     drift_share = 0.01
 
