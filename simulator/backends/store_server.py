@@ -127,6 +127,8 @@ class StoreServer:
 
     def execute(self, request: NodeRequest) -> Any:
         """Execute a request at once, outside the simulated network, and return the reply."""
+        if isinstance(request, ProbeNode) and self.refuses != READ_ONLY:
+            self.node.free_expired()
         return self.node.do(request)
 
     def loses_data(self, *, wipe: bool) -> bool:

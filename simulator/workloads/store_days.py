@@ -27,6 +27,8 @@ GRACE = "store.data.record.GRACE_MS"
 OUTAGES = ("long bounce", "long bounce", "long halt", "long part")
 LOSES_DATA = ("bounce", "wipe", "turn")
 FILL_S = 30.0
+ALL_LARGE = (("store.data.record.SMALL_BYTES", 0), ("lua.SMALL", 0))
+"""The constants with which nodes free even the few bytes of the values that expire here."""
 
 
 class StoreHours(Store):
@@ -61,7 +63,7 @@ class StoreHours(Store):
         return plan.but(
             faults=tuple(sorted(faults)),
             tame=True,
-            constants=(*plan.constants, *_scaled(grace_s * 1000)),
+            constants=(*plan.constants, *_scaled(grace_s * 1000), *(ALL_LARGE if plan.seed % 2 else ())),
             rates=tuple(1 + (rate - 1) * cls.drift_share for rate in plan.rates),
         )
 
@@ -164,7 +166,6 @@ def _scaled(grace_ms: int) -> Drawn:
     return (
         (GRACE, grace_ms),
         ("lua.GRACE", grace_ms),
-        ("store.maintenance.diagnosis.TOO_OLD_MS", grace_ms // 2),
         ("store.maintenance.diagnosis.REPAIR_MS", grace_ms // 6),
         ("store.maintenance.maintainer.OVERDUE_S", grace_ms / 12_000),
     )

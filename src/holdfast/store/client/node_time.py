@@ -38,7 +38,8 @@ class NodeTime:
 
     def now_ms(self) -> int:
         """Return the time in milliseconds since 1970, by the clocks of the store's servers."""
-        return int((self._wall() + self._ahead_s) * 1000)
+        # Stamps are made of this time, so a step of the wall clock during an operation must not move it.
+        return int((self._steady() + self._set_at + self._ahead_s) * 1000)
 
     def own_s(self, node_ms: int) -> float:
         """Convert a timestamp from the clock of the store's servers to this machine's clock. ``node_ms`` is in

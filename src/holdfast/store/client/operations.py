@@ -226,7 +226,8 @@ class StoreOperations:
         value = record.value_at(self._now_ms())
         if value is None:
             return None
-        return Entry(value, Version(*record.stamp), self._own_s(record.expires_ms) if record.expires_ms else None)
+        version = Version(0, *record.stamp.version)
+        return Entry(value, version, self._own_s(record.expires_ms) if record.expires_ms else None)
 
 
 class CachedOperations(StoreOperations):

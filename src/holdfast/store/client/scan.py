@@ -23,9 +23,11 @@ from typing import Any, NamedTuple, Protocol
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
+from ..data.ages import away_too_long
 from ..data.map import StoreMap
-from ..data.record import Record, RecordKey
+from ..data.record import Record, RecordKey, newest_of
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
+from ..maintenance.probing import PROBE_WITHIN_S
 from ..maintenance.sending import NoAnswer, checked, send_all
 from ..transport.node_health import NodeHealth
 
@@ -100,6 +102,7 @@ class KeyScan:
                 if key.partition in partitions and key.key.startswith(self._prefix) and key not in self._decided
             }
             later = yield from self._found_later(found)
+            yield from self._check_ages()
         except NodeFailed as error:
             return KeyPage([], self._fail(error))
         if self._context.map is not self._map:
@@ -124,7 +127,7 @@ class KeyScan:
             if others := later.get(key):
                 if all(other.stamp == head.stamp for other in others):
                     continue
-                newest = max(head, *others, key=lambda record: record.stamp)
+                newest = newest_of((head, *others))
                 self._decided.add(key)
             if newest.value_at(now_ms) is not None and (not self._copied or newest.stamp.is_copy):
                 keys.append(key)
@@ -209,6 +212,13 @@ class KeyScan:
                 later.setdefault(key, []).append(head)
         return later
 
+    def _check_ages(self) -> Operation[None]:
+        """Raise `NodeFailed` if a node that this scan reads was away for too long."""
+        names = [name for name, _ in self._reads]
+        outdated = yield from self._context.health.ages.outdated_among(names, self._map, PROBE_WITHIN_S)
+        if outdated:
+            raise NodeFailed(min(outdated), str(away_too_long(min(outdated))))
+
     def _replies(self, name: str, answer: Any) -> Sequence[Any]:
         try:
             return checked(name, answer)
@@ -224,6 +234,7 @@ class KeyScan:
                 f"cannot list the keys of this store, because the server of node {name} "
                 f"{markers.belongs_elsewhere(marker.store)}"
             )
+        self._context.health.ages.note(name, marker.compared_ms)
         return marker.epoch
 
 

@@ -5,10 +5,10 @@ The synchronous and asyncio clients share this code, and each adds its own conne
 
 from __future__ import annotations
 
-import random
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from ...chance import chance
 from ...clock import monotonic, now, wall
 from ...errors import Misuse
 from ..data import validation
@@ -44,7 +44,7 @@ class StoreOptions:
         validation.check_seconds("local_s", self.local_s)
         if self.local:
             ValueCache(self.local, self.local_s, monotonic)
-        NodeHealth((), now=monotonic, random=random.random, max_ejected=self.max_ejected)
+        NodeHealth((), now=monotonic, random=chance.random, max_ejected=self.max_ejected)
 
 
 DEFAULTS = StoreOptions(within_s=2.0, spread=False, max_ejected=0.5, try_s=MOST_TRY_S, keep=True, local=0, local_s=10.0)
@@ -60,7 +60,7 @@ class StoreClientState:
         self.health = NodeHealth(
             map.servers,
             now=monotonic,
-            random=random.random,
+            random=chance.random,
             max_ejected=options.max_ejected,
             most_try_s=options.try_s,
         )
@@ -68,7 +68,7 @@ class StoreClientState:
         self.servers.update(map.servers)
         self.time = NodeTime(wall, now)
         self.registers = RegisterProtocol(
-            map, self.health, wall_ms=self.time.now_ms, random=random.random, fail_fast=options.fail_fast
+            map, self.health, wall_ms=self.time.now_ms, random=chance.random, fail_fast=options.fail_fast
         )
         self.cache: ValueCache | None = None
         self.operations = StoreOperations(self.registers, self.health, spread=options.spread, own_s=self.time.own_s)
@@ -97,7 +97,7 @@ class StoreClientState:
 
     def random(self) -> float:
         """Return a random number from 0 to 1."""
-        return random.random()
+        return chance.random()
 
     def use_map(self, map: StoreMap) -> None:
         """Switch this client to ``map``, a newer configuration of the key-value store.

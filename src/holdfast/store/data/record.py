@@ -6,8 +6,10 @@ Every write has a version, a `WriteStamp`, and the highest version wins. A versi
 numbers, compared in this order:
 
 - The fencing token of the writer's lock. A writer without a lock reuses the highest token that it has seen for the key.
-- A counter.
+- A counter. It is at least the nodes' time in microseconds, so it also rises after the key's record was purged.
 - A writer ID, which breaks ties.
+
+There is one exception, `outlives`, since a writer cannot know the token of a record that its nodes have purged.
 
 A record may also have a minimum version, called its *fence*. The server refuses writes below it. For example, a
 compare-and-set raises the fence when it reads the key. Older writes then cannot slip in before it writes the new value.
@@ -42,6 +44,12 @@ GRACE_MS = 3_600_000
 deletion, so that an old copy cannot bring the key back.
 """
 
+FREED_AFTER_MS = 1000
+"""How long an expired value stays whole, since the clients' estimates of the nodes' time differ a little."""
+
+SMALL_BYTES = 192
+"""The size up to which an expired record stays whole. Listing it for removal would cost about as much as it frees."""
+
 MOST = 2**53 - 1
 """The upper limit for each number in a write's version. Redis Lua scripts use doubles, which cannot
 hold larger integers exactly.
@@ -62,6 +70,11 @@ class WriteStamp(NamedTuple):
     token: int
     counter: int
     writer: int
+
+    @property
+    def version(self) -> tuple[int, int]:
+        """The part that tells one write from another. A read with a token raises the token, and keeps this part."""
+        return self.counter, self.writer
 
     @property
     def is_copy(self) -> bool:
@@ -138,6 +151,13 @@ class Record(NamedTuple):
         if not self.expires_ms and self.value is not None:
             return 0
         return max(self.expires_ms, now_ms) + GRACE_MS
+
+    def freed_at_ms(self, now_ms: int) -> int:
+        """Return when a node whose clock shows ``now_ms`` may replace this expiring value by a tombstone.
+
+        The lifetime is counted from the stamp's time, so a node whose clock is ahead drops no value early.
+        """
+        return self.expires_ms + max(0, min(GRACE_MS, now_ms - self.stamp.counter // 1000)) + FREED_AFTER_MS
 
     def is_overdue(self, now_ms: int) -> bool:
         """Return whether this record expired at least `GRACE_MS` before ``now_ms``, so that
@@ -221,6 +241,29 @@ def raise_other_layout(data: bytes) -> NoReturn:
     raise other_layout("a record", data[0], LAYOUT)
 
 
+def outlives(later: Record, ended: Record) -> bool:
+    """Return whether ``later`` was written so long after ``ended`` was deleted or expired that it wins with any token.
+
+    Nodes purge a record a whole grace after its end. The other half is the margin for their clocks.
+    """
+    ended_ms = ended.expires_ms
+    return ended_ms > 0 and later.stamp.counter > max(ended.stamp.counter, (ended_ms + GRACE_MS // 2) * 1000)
+
+
+def replaces(new: Record, old: Record) -> bool:
+    """Return whether ``new`` is the later one of two records of a key."""
+    return not outlives(old, new) if new.stamp > old.stamp else outlives(new, old)
+
+
+def newest_of(records: Iterable[Record]) -> Record:
+    """Return the latest of some records of one key. A copy that still has its value is preferred."""
+    newest, *others = records
+    for record in others:
+        if newest.value is None if record.stamp == newest.stamp else replaces(record, newest):
+            newest = record
+    return newest
+
+
 def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteStamp:
     """Return the version that the next write of a key has to exceed. ``records`` are the key's
     copies on several replicas.
@@ -258,7 +301,7 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
         return FENCED, stored
-    if new.stamp < stored.stamp:
+    if not replaces(new, stored):
         return NEWER, stored
     return KEPT, new._replace(fence=max(stored.fence, new.fence))
 

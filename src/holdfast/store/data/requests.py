@@ -113,6 +113,8 @@ class FenceReply(NamedTuple):
     outcome: str
     # The value and version that the server has for the key. A server that refuses the request leaves out the value.
     record: Record
+    # When the server was last known to be up to date, as in its marker.
+    compared_ms: int
 
 
 class TakeTurn(NamedTuple):

@@ -19,13 +19,16 @@ from typing import Any, NamedTuple, TypeVar
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
+from ..data.ages import lagging
 from ..data.map import Sets, StoreMap
-from ..data.record import FENCED, KEPT, NONE, Record, RecordKey, WriteStamp, client_writer
+from ..data.record import FENCED, GRACE_MS, KEPT, NONE, Record, RecordKey, WriteStamp, client_writer, newest_of
 from ..data.requests import (
     DropHints,
     DropRecords,
     FenceReply,
     Operation,
+    ProbeNode,
+    ProbeReply,
     RaiseFence,
     ReadHints,
     ReadRecords,
@@ -104,7 +107,7 @@ def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
     missing, unsettled = yield from _compare_page(job, keys)
     sent, size, refused = yield from _send_copies(job, missing)
     for key in (*unsettled, *refused):
-        yield from settle(job.map, key, job.targets[key.partition], job.random)
+        yield from settle(job.map, key, job.targets[key.partition], job.random, job.sources[key.partition])
     return CopyPage(scanned.cursor, len(scanned.records), sent, size)
 
 
@@ -154,12 +157,13 @@ def _check_marker(map: StoreMap, name: str, data: bytes | None) -> None:
 
 def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _MissingCopies | None:
     sources, targets = job.sources[key.partition], job.targets[key.partition]
-    source = max((*sources, *targets), key=lambda name: heads[name].stamp)
+    newest = newest_of(heads.values())
+    source = next(name for name in (*sources, *targets) if heads[name] is newest)
     stamp, fence = heads[source].stamp, max(head.fence for head in heads.values())
-    lacking = [name for name in targets if heads[name].stamp < stamp or heads[name].fence < fence]
+    lacking = [name for name in targets if heads[name].stamp != stamp or heads[name].fence < fence]
     if lacking and NONE < stamp < fence:
         confirmed = sum(heads[name].stamp == stamp for name in sources) >= job.map.write
-        if not confirmed or any(heads[name].stamp < stamp < heads[name].fence for name in lacking):
+        if not confirmed or any(heads[name].stamp != stamp < heads[name].fence for name in lacking):
             return None
     return _MissingCopies(key, source, stamp, fence, lacking)
 
@@ -225,13 +229,14 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
     return [records[index] for index in range(len(missing))]
 
 
-def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float]) -> Operation[None]:
+def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float], sources: Sequence[str] = ()) -> Operation[None]:
     """Make the replicas of ``key`` agree, by running a round of Paxos that writes its newest value again.
 
     The round needs a quorum, and also every server in ``targets``. Raise `Unavailable` if too few answer, or if other
     clients keep writing the key.
 
-    ``random`` supplies the tie-breaker for the Paxos proposal number.
+    ``random`` supplies the tie-breaker for the Paxos proposal number. The caller has judged the ages of ``targets`` and
+    ``sources``. Any other node counts only if it does not lag.
     """
     sets = map.sets(key.partition)
     names = sorted({name for kept in sets for name in kept})
@@ -242,9 +247,11 @@ def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callab
         answers = yield from send_all({name: [RaiseFence(map.origin, key, fence)] for name in names})
         promises = _replies(answers, FenceReply)
         highest = max((reply.record.highest for reply in promises.values()), default=highest)
-        states = {name: reply.state for name, reply in promises.items() if reply.outcome == KEPT}
+        compared_ms = {name: reply.compared_ms for name, reply in promises.items() if _has_vote(reply.state)}
+        unjudged = lagging(compared_ms) - {*targets, *sources}
+        states = {name: reply.state for name, reply in promises.items() if reply.outcome == KEPT and name not in unjudged}
         if _enough(map, sets, targets, states):
-            newest = max((promises[name].record for name in states if _has_vote(states[name])), key=_stamp)
+            newest = newest_of(promises[name].record for name in states if _has_vote(states[name]))
             if newest.stamp == NONE:
                 return
             rewritten = newest._replace(stamp=fence, fence=fence)
@@ -280,10 +287,6 @@ def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[s
     return set(targets) <= states.keys() and all(len(voted.intersection(names)) >= map.write for names in sets)
 
 
-def _stamp(record: Record) -> WriteStamp:
-    return record.stamp
-
-
 def _has_vote(state: str) -> bool:
     return state != markers.EMPTY
 
@@ -299,7 +302,14 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
     ``cursor`` says where the page starts. ``map`` is used to skip keys that ``name`` no longer stores.
     """
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
-    hints = [hint for hint in scanned.records if any(name in names for names in map.sets(hint[0].partition))]
+    probed: ProbeReply = yield from send(holder, ProbeNode(map.origin, settings=False))
+    # An older hint may have been deleted since, and the tombstone be gone. The repair that follows brings what is left.
+    oldest = (probed.now_ms - GRACE_MS // 2) * 1000
+    hints = [
+        (key, record)
+        for key, record in scanned.records
+        if record.stamp.counter > oldest and any(name in names for names in map.sets(key.partition))
+    ]
     size, start, count = 0, 0, FIRST_VALUES
     while start < len(hints):
         batch = hints[start : start + count]

@@ -24,6 +24,7 @@ from ..data.record import (
     HEAD_BYTES,
     KEPT,
     NONE,
+    SMALL_BYTES,
     Record,
     RecordKey,
     WriteStamp,
@@ -64,10 +65,11 @@ from ..data.requests import (
     WriteReply,
 )
 
-RECORDS, ITSELF, BEATS, TURNS, HINTS = "records", "node", "beats", "turns", "hints:"
+RECORDS, EXPIRING, ITSELF, BEATS, TURNS, HINTS = "records", "expiring", "node", "beats", "turns", "hints:"
 """The namespaces in a store server's local storage:
 
 - `RECORDS`: the users' keys and values.
+- `EXPIRING`: for each large value that expires, when it may be replaced by a tombstone.
 - `ITSELF`: the server's own status.
 - `BEATS`: its own `NodeBeat`, and copies of those of other nodes.
 - `TURNS`: the queues of clients that are waiting to update a key.
@@ -129,6 +131,7 @@ class StoreNode:
         # transactions, so callers must wrap each request in one.
         self._storage = storage
         self._now_ms = now_ms
+        self._freed_to = 0
 
     def do(self, request: NodeRequest) -> Any:
         """Execute a client's request, such as a read or a write, on this node's storage, and return the reply.
@@ -136,6 +139,17 @@ class StoreNode:
         Raise `Misuse` if the stored data is in the format of another release of holdfast.
         """
         return _HANDLERS[type(request)](self, request)
+
+    def free_expired(self, most: int = 250) -> None:
+        """Look at the next ``most`` large values that expire, and replace those that are due by tombstones."""
+        storage, now_ms = self._storage, self._now_ms()
+        self._freed_to, listed = storage.scan(EXPIRING, self._freed_to, most)
+        for name in [name for name, due_ms in listed if int(due_ms) <= now_ms]:
+            storage.drop(EXPIRING, name)
+            data = storage.get(RECORDS, name) or b""
+            record = records.unpack(data[:HEAD_BYTES])
+            if len(data) > SMALL_BYTES and record.value is not None and record.value_at(now_ms) is None:
+                storage.put(RECORDS, name, record._replace(value=None).pack(), record.expires_ms + GRACE_MS)
 
     # The following methods handle requests to read and write records, which are the stored values with their versions.
 
@@ -179,7 +193,7 @@ class StoreNode:
             self._write(request.key, record)
         elif outcome == FENCED:
             record = record.without_value()
-        return FenceReply(marker.state, outcome, record)
+        return FenceReply(marker.state, outcome, record, marker.compared_ms)
 
     def _take_turn(self, request: TakeTurn) -> int:
         client, now_ms = request.client, self._now_ms()
@@ -329,7 +343,13 @@ class StoreNode:
         return records.unpack(self._storage.get(RECORDS, stored_key(key)))
 
     def _write(self, key: RecordKey, record: Record) -> None:
-        self._storage.put(RECORDS, stored_key(key), record.pack(), record.kept_until_ms(self._now_ms()))
+        name, data, now_ms = stored_key(key), record.pack(), self._now_ms()
+        is_listed = record.value is not None and record.expires_ms > 0 and len(data) > SMALL_BYTES
+        if is_listed:
+            self.free_expired(4)
+        self._storage.put(RECORDS, name, data, record.kept_until_ms(now_ms))
+        if is_listed:
+            self._storage.put(EXPIRING, name, b"%d" % record.freed_at_ms(now_ms), record.kept_until_ms(now_ms))
 
     def _page(self, space: str, cursor: int, limit: int, size: int | None) -> ScanReply:
         cursor, found = self._storage.scan(space, cursor, limit)

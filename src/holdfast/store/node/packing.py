@@ -170,7 +170,7 @@ def _raise_fence(prefix: bytes, request: RaiseFence) -> PackedRequest:
 
 
 def _parse_fence(reply: Any) -> FenceReply:
-    return FenceReply(reply[0].decode(), _OUTCOMES[reply[1][0]], records.unpack(reply[2]))
+    return FenceReply(reply[0].decode(), _OUTCOMES[reply[1][0]], records.unpack(reply[2]), int(reply[3]))
 
 
 def _take_turn(prefix: bytes, request: TakeTurn) -> PackedRequest:

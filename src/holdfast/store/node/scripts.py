@@ -8,6 +8,7 @@ prefix comes one of these:
 - ``node``: the server's status record (`NodeMarker`).
 - ``beats``: a Redis hash from the names of this node and of some others to their `NodeBeat`.
 - ``00ff:KEY``: the record of a user's key. Here 00ff is the key's partition number, in hex.
+- ``expiring``: a sorted set of the keys with large values that expire, by the time at which each may be freed.
 - ``hints:NODE``: a Redis hash of writes that the server NODE missed, kept here for later delivery.
 - ``hinted``: the set of servers for which such writes are kept.
 - ``turn:00ff:KEY``: the queue of clients waiting to update a key. Each entry has a client ID and an expiry time.
@@ -28,8 +29,55 @@ from ..data.requests import MOST_HINTS, MOST_TURNS
 _NUMBERS = (
     f"local LAYOUT, RECORDS, HEAD = '{marker.LAYOUT.decode()}', {record.LAYOUT}, {record.HEAD_BYTES}\n"
     f"local MOST_HINTS, MOST_TURNS = {MOST_HINTS}, {MOST_TURNS}\n"
-    f"local GRACE = {record.GRACE_MS}"
+    f"local GRACE = {record.GRACE_MS}\nlocal SMALL = {record.SMALL_BYTES}\nlocal FREED_AFTER = {record.FREED_AFTER_MS}"
 )
+
+# Redis can only expire a whole key, but a record's header has to stay as a tombstone. So probes, and the writes of
+# values that expire, cut off the values that are due.
+_EXPIRING = r"""
+local function free_expired(prefix, now, most)
+  local call, index = redis.call, prefix .. 'expiring'
+  local due = redis.pcall('ZRANGEBYSCORE', index, 0, string.format('%.0f', now), 'LIMIT', 0, most)
+  -- After this first write, a server that is out of memory accepts the others as well.
+  if not due[1] or type(redis.pcall('ZREMRANGEBYRANK', index, 0, #due - 1)) ~= 'number' then return end
+  for _, name in ipairs(due) do
+    local key = prefix .. name
+    local head, left = call('GETRANGE', key, 0, HEAD - 1), call('PTTL', key)
+    if left > 0 and string.byte(head) == RECORDS and call('STRLEN', key) > SMALL then
+      local flags, _, _, _, expires = struct.unpack('>BI8I8I8I8', head, 2)
+      if flags % 2 == 0 and expires <= now then
+        head = string.char(RECORDS, flags + 1) .. string.sub(head, 3, flags < 2 and 34 or HEAD)
+        call('SET', key, head, 'PX', left)
+      end
+    end
+  end
+end
+
+-- Store a value that expires, or a tombstone. It is kept for another GRACE ms, so that all replicas learn of it.
+local function write_ending(key, data)
+  local call, time = redis.call, redis.call('TIME')
+  local now, prefix = time[1] * 1000 + math.floor(time[2] / 1000), string.sub(KEYS[1], 1, -5)
+  local flags, _, counter, writer, expires = struct.unpack('>BI8I8I8I8', data, 2)
+  local index, name = prefix .. 'expiring', string.sub(key, #prefix + 1)
+  if flags % 2 == 1 then
+    call('DEL', key) -- after a DEL, a server that is out of memory accepts the SET as well
+    redis.pcall('ZREM', index, name)
+  elseif #data > SMALL then
+    free_expired(prefix, now, 4)
+  end
+  call('SET', key, data, 'PX', string.format('%.0f', math.max(expires - now, 0) + GRACE))
+  if flags % 2 == 0 and #data > SMALL then
+    local freed = expires + math.max(0, math.min(GRACE, now - math.floor(counter / 1000))) + FREED_AFTER
+    redis.pcall('ZADD', index, string.format('%.0f', freed), name)
+    if writer % 16 == 0 then -- a server that evicts keys leaves their entries behind
+      local listed, keys = redis.pcall('ZCARD', index), redis.pcall('DBSIZE')
+      if type(listed) == 'number' and type(keys) == 'number' and listed > keys then
+        call('ZREMRANGEBYRANK', index, 0, math.min(listed - keys, 64) - 1)
+      end
+    end
+  end
+end
+"""
 
 _BASE = r"""
 local call, unpack = redis.call, struct.unpack
@@ -111,13 +159,11 @@ local function highest_of(data)
   return string.sub(data, 3, 26)
 end
 
--- Store a record. A tombstone or an expired record is kept for another GRACE ms, so that all replicas learn of it.
 local function write(key, data)
-  local expires, deleted = unpack('>I8', data, 27), string.byte(data, 2) % 2 == 1
-  if deleted then call('DEL', key) end -- for the same reason as in write_marker
-  call('SET', key, data)
-  if expires > 0 or deleted then
-    call('PEXPIREAT', key, string.format('%.0f', math.max(expires, milliseconds()) + GRACE))
+  if unpack('>I8', data, 27) > 0 or string.byte(data, 2) % 2 == 1 then
+    write_ending(key, data)
+  else
+    call('SET', key, data)
   end
 end
 
@@ -135,7 +181,7 @@ end
 
 
 def _script(body: str) -> Script:
-    return Script(_NUMBERS, _BASE, body)
+    return Script(_NUMBERS, _EXPIRING, _BASE, body)
 
 
 # The Lua scripts in this file run on Redis. They report an error by returning one of these lists:
@@ -156,12 +202,7 @@ if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
     if stored ~= '' then format = string.byte(stored) end
     if stored ~= '' and format == RECORDS then flags, old_token, old_counter = unpack('>BI8I8', stored, 2) end
     if format == RECORDS and flags < 2 and token == old_token and counter > old_counter then
-      call('SET', KEYS[2], new)
-      if expires > 0 then
-        local now = call('TIME')
-        expires = math.max(expires, now[1] * 1000 + math.floor(now[2] / 1000))
-        call('PEXPIREAT', KEYS[2], string.format('%.0f', expires + GRACE))
-      end
+      if expires > 0 then write_ending(KEYS[2], new) else call('SET', KEYS[2], new) end
       return {state, 'k'}
     end
   end
@@ -178,17 +219,24 @@ end
 # Then comes the key's highest known version, for each "n" or "f".
 WRITE_RECORDS = Script(
     _NUMBERS,
+    _EXPIRING,
     _PLAIN_WRITE,
     _BASE,
     r"""
 local state, refusal = admit()
 if not state then return refusal end
+-- The same as `record.outlives`.
+local function outlives(later, ended)
+  local counter, _, old, _, ended_ms = unpack('>I8', later, 11), unpack('>I8I8I8I8', ended, 3)
+  return ended_ms > 0 and counter > old and counter > (ended_ms + GRACE / 2) * 1000
+end
 local outcomes, reply = {}, {state, ''}
 for i = 2, #KEYS do
   local new, stored = ARGV[i + 1], head_of(KEYS[i])
   local wrong = other_layout(stored)
   if wrong then return wrong end
   local order = compare(new, 3, stored, 3)
+  if order < 0 and outlives(new, stored) or order > 0 and outlives(stored, new) then order = -order end
   local fence, own = fence_of(stored), fence_of(new)
   local raises = compare(own, 1, fence, 1) > 0
   if raises then fence = own end
@@ -213,20 +261,24 @@ return reply
 # This script is the prepare phase of Paxos: a replica promises to reject writes to a key below a minimum version.
 # KEYS: the replica's metadata key, then the key in question.
 # ARGV: the store's ID, the client's configuration version, then the minimum version (`fence`).
-# Reply: the replica's state, "k" for promised or "f" for refused, and the key's stored record.
+# Reply: the replica's state, "k" for promised or "f" for refused, the key's stored record, and compared_ms.
 RAISE_FENCE = _script(r"""
-local state, refusal = admit()
+local state, refusal, compared = admit()
 if not state then return refusal end
 local data, fence = call('GET', KEYS[2]), ARGV[3]
 if not data or data == '' then data = ABSENT end
 local wrong = other_layout(data)
 if wrong then return wrong end
-if compare(fence, 1, fence_of(data), 1) == 0 and compare(data, 3, fence, 1) <= 0 then return {state, 'k', data} end
+if compare(fence, 1, fence_of(data), 1) == 0 and compare(data, 3, fence, 1) <= 0 then
+  return {state, 'k', data, compared}
+end
 local highest = highest_of(data)
-if compare(fence, 1, highest, 1) <= 0 then return {state, 'f', string.sub(data, 1, fence_at(data) and HEAD or 34)} end
+if compare(fence, 1, highest, 1) <= 0 then
+  return {state, 'f', string.sub(data, 1, fence_at(data) and HEAD or 34), compared}
+end
 data = with_fence(data, fence)
 write(KEYS[2], data)
-return {state, 'k', data}
+return {state, 'k', data, compared}
 """)
 
 # Clients that want to update the same key wait in a queue. This script adds a client to it, or renews its entry.
@@ -307,6 +359,7 @@ return kept
 PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''
+free_expired(string.sub(KEYS[1], 1, -5), milliseconds(), 1000)
 local marker = call('GET', KEYS[1]) or ''
 local info = (marker == '' or run == 'synced') and redis.pcall('INFO', 'server')
 if type(info) ~= 'string' then info = '' end
@@ -461,7 +514,10 @@ if not state then return refusal end
 local dropped = 0
 for i = 2, #KEYS do
   local data = call('GETRANGE', KEYS[i], 0, HEAD - 1)
-  if data ~= '' and compare(data, 3, ARGV[i + 1], 1) <= 0 then dropped = dropped + call('DEL', KEYS[i]) end
+  if data ~= '' and compare(data, 3, ARGV[i + 1], 1) <= 0 then
+    dropped = dropped + call('DEL', KEYS[i])
+    redis.pcall('ZREM', string.sub(KEYS[1], 1, -5) .. 'expiring', string.sub(KEYS[i], #KEYS[1] - 3))
+  end
 end
 return dropped
 """)

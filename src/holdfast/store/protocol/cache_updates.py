@@ -20,7 +20,7 @@ from typing import Any
 
 from ...errors import OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
-from ..data.record import COPY_WRITERS, KEPT, Record, RecordKey, WriteStamp
+from ..data.record import ABSENT, COPY_WRITERS, KEPT, NONE, Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import Answers, NodeRequests, Operation, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
 from .polling import OperationRun
@@ -66,11 +66,11 @@ def update(
     """
     # The callback `change(current_record, next_version)` returns the record to write, and is called again on each
     # retry. It can cancel the update by returning None, and the result is then None.
-    tries = 0
+    tries, is_dated = 0, False
     while True:
         first, records = yield from _read_copies(run, key)
-        present, newest = records[first], max(records.values(), key=lambda record: record.stamp)
-        if present.stamp < newest.stamp:
+        present, newest = records[first], newest_of(records.values())
+        if present.stamp != newest.stamp:
             # Every update of a key goes through its primary replica, `first`. Another replica has a newer value, so
             # bring the primary up to date before applying the update.
             if newest.stamp < present.fence:
@@ -78,6 +78,13 @@ def update(
                 # under a new, higher version.
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
+        elif present.stamp == NONE and len(records) < run.context.map.replicas and not is_dated:
+            # A replica that did not answer may still have an old tombstone, whose counter this update has to exceed.
+            # Concurrent updates must all choose the same counter, so they take it from a fence on the primary.
+            fence = present.highest._replace(counter=run.context.yielding_counter(present.highest))
+            yield from _write_to(run, first, key, ABSENT._replace(fence=fence))
+            is_dated = True
+            continue
         else:
             highest, writer = present.highest, COPY_WRITERS + (run.context.new_writer() >> WRITER_SHIFT)
             stamp = WriteStamp(highest.token, highest.counter + 1, writer)
@@ -112,7 +119,8 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
     run.check_reachable([key], 1)
     while True:
         context.passed_over = frozenset(name for name in context.passed_over if not health.is_well(name))
-        able = [name for name in names if name not in context.passed_over and name not in health.barred] or names
+        skipped = context.passed_over.union(health.barred, filter(health.ages.is_outdated, names))
+        able = [name for name in names if name not in skipped] or names
         poll = _CopiesPoll(key, able)
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
         yield from context.begin(health.now() + wait_s).settle(poll)

@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ...errors import OutcomeUnknown, StaleToken, Unavailable
-from ..data.record import Record, RecordKey, WriteStamp, highest_stamp
+from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp, newest_of
 from ..data.requests import Operation
 from .polling import OperationRun
 from .write_polls import VoteCount
@@ -92,34 +92,38 @@ class ConditionalWrite:
         return not self.conflict
 
 
-def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None) -> Operation[Record]:
-    """Read ``key`` from a quorum of replicas, using the CASPaxos consensus protocol. ``run`` sends the requests.
-    ``highest`` is the key's highest version seen so far.
+def read(
+    run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None, seen: WriteStamp = NONE
+) -> Operation[Record]:
+    """Read ``key`` through consensus. ``highest`` is the key's highest stamp or fence so far, ``seen`` its value's stamp.
 
-    ``token`` is the fencing token of the caller's lock, if any. Raise `StaleToken` if the key was already
-    accessed with a higher token.
+    With a ``token``, the value is written again under that token, so that no pending write of an earlier holder can
+    replace it. Raise `StaleToken` if the key was already accessed with a higher token.
     """
-    # Once a lock holder has read a key, earlier holders of the lock must not change it. So a read with a fencing
-    # `token` also stores that token on the replicas, which then reject writes with lower tokens.
     context = run.context
     while True:
-        fence = context.next_stamp(highest, token)
+        # Raising only the token keeps the value's version. Several readers may use that same fence, which is safe
+        # because each of them writes nothing with it but the value of that version.
+        raised = seen._replace(token=token or 0)
+        keeps_version = raised > seen and raised >= highest
+        fence = raised if keeps_version else context.next_stamp(highest, token)
         poll = yield from run.promise(key, fence)
-        votes = poll.votes
+        votes, known = poll.votes, list(poll.promised.values())
         if votes.won:
             newest, agreed = poll.newest
             if agreed and token in (None, newest.stamp.token):
                 return newest
-            rewritten = context.rewritten(newest, fence)
-            (votes,) = yield from run.write_back([(key, rewritten)])
-            if votes.won:
-                return rewritten
+            if not keeps_version or newest.stamp.version == seen.version:
+                rewritten = context.rewritten(newest, fence)
+                (votes,) = yield from run.write_back([(key, rewritten)])
+                if votes.won:
+                    return rewritten
         yield from run.pause()
         (found,) = yield from run.read([key])
-        newest = max(found.values(), key=lambda record: record.stamp)
+        newest = newest_of(found.values())
         if token is None and all(record.stamp == newest.stamp for record in found.values()):
             return newest
-        highest = highest_stamp(found.values(), votes.highest)
+        highest, seen = highest_stamp(found.values(), votes.highest), newest_of([newest, *known]).stamp
 
 
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:

@@ -1,8 +1,8 @@
 """The logic for importing values into a replicated store, for example from an export file, while clients keep using the
 store. It only generates the requests, and the caller sends them.
 
-An imported value must not overwrite a client's write, even a concurrent one. Ties between concurrent writes are
-broken by a number in each write's version, the *writer ID*. The higher ID wins. Imports always use lower IDs than
+An imported value must not overwrite a client's write, even a concurrent one. So its counter lies in the past. Ties
+are broken by a number in each write's version, the *writer ID*. The higher ID wins. Imports always use lower IDs than
 clients, so the client wins.
 
 A low ID also shows that a value was imported. A later import may replace such a value.
@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp
+from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp, newest_of
 from ..data.requests import Operation
 from .polling import OperationRun
 
@@ -61,12 +61,12 @@ def copy_in(
     sent: list[int] = []
     records: list[tuple[RecordKey, Record]] = []
     for index, ((key, value, expires_ms), present) in enumerate(zip(copies, found, strict=True)):
-        newest = max(present.values(), key=lambda record: record.stamp)
+        newest = newest_of(present.values())
         outcomes.append(_decide(newest, value, expires_ms, rules, now_ms))
         if outcomes[-1] == WRITTEN:
             highest = highest_stamp(present.values())
             sent.append(index)
-            stamp = WriteStamp(highest.token, highest.counter + 1, writer)
+            stamp = WriteStamp(highest.token, run.context.yielding_counter(highest), writer)
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
         elif any(record.stamp != newest.stamp for record in present.values()):
             # The replicas have different versions of this key, perhaps because a write was interrupted. Repair them by

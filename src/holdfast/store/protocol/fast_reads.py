@@ -2,7 +2,7 @@
 
 A key falls back on the regular read in `RegisterProtocol` in these cases:
 
-- Its server does not answer, or has lost its data.
+- Its server does not answer, has lost its data, or was last repaired long before the others.
 - Its server and this client have different versions of the store's server list.
 - The key is being moved to other servers.
 """
@@ -142,7 +142,8 @@ class FastReads:
             if len(self._valid_markers) >= MOST_MARKERS:
                 self._valid_markers.clear()
             self._valid_markers.add(reply.marker)
-        return reply
+            self._health.ages.note(name, marker.compared_ms)
+        return None if name in self._health.ages.lagging else reply
 
 
 class _FirstNodes(dict[int, str]):

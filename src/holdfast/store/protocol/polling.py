@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, Unavailable
+from ..data.ages import away_too_long
 from ..data.map import StoreMap
 from ..data.marker import VOTES_HOLD_S
-from ..data.record import Record, RecordKey, WriteStamp, client_writer
+from ..data.record import GRACE_MS, Record, RecordKey, WriteStamp, client_writer
 from ..data.requests import Answers, FetchNewMap, NodeRequests, Operation, Round
 from ..transport.node_health import NodeHealth
 from .read_poll import ForgotData, QuorumPoll, ReadPoll
@@ -130,17 +131,25 @@ class PollingContext:
                 f"fencing token {token} is older than {highest.token}: a newer lock holder has since read or "
                 "written this key"
             )
-        return WriteStamp(token, highest.counter + 1, self.new_writer())
+        return WriteStamp(token, max(highest.counter + 1, self.wall_ms() * 1000), self.new_writer())
+
+    def yielding_counter(self, highest: WriteStamp) -> int:
+        """Return the counter for a write that must lose against a concurrent `next_stamp`.
+
+        It lies in the past, but still outlives each record that a node may have purged.
+        """
+        return max(highest.counter + 1, (self.wall_ms() - GRACE_MS // 4) * 1000)
 
     def rewritten(self, record: Record, stamp: WriteStamp) -> Record:
         """Return a copy of ``record`` with the newer version ``stamp``.
 
         A Paxos round writes such a copy to make all replicas of a key agree on its current value.
         """
-        # A record without a value is a tombstone, and its `expires_ms` is the time of deletion. Reset that time, so
-        # that servers keep the new tombstone for the full retention period.
-        expires_ms = self.wall_ms() if record.value is None else record.expires_ms
-        return Record(stamp, record.value, expires_ms, stamp)
+        now_ms = self.wall_ms()
+        if record.value_at(now_ms) is None:
+            # The tombstone is dated now, so that no write that it is meant to shut out outlives it.
+            return Record(stamp, None, now_ms, stamp)
+        return Record(stamp, record.value, record.expires_ms, stamp)
 
     def new_writer(self) -> int:
         """Return a random writer ID for a new write. It becomes part of the write's version, to
@@ -255,6 +264,7 @@ class OperationRun:
         """
         context, health = self.context, self._health
         map, began, tries = context.map, health.now(), 0
+        poll.ages = health.ages
         poll.begin(map)
         while True:
             requests = poll.requests(health)
@@ -265,7 +275,8 @@ class OperationRun:
             answers: Answers = yield Round(requests, poll.enough, within_s, hedge, hedge_after_s)
             poll.enough(answers)
             poll.end()
-            too_old = health.now() - began > VOTES_HOLD_S
+            too_old = bool(health.ages.lagging) and (yield from self._heard_outdated(poll))
+            too_old = too_old or health.now() - began > VOTES_HOLD_S
             if poll.settled and not too_old:
                 return
             if self.left_s <= 0:
@@ -291,6 +302,14 @@ class OperationRun:
             if too_old or context.map is not map:
                 map, began = context.map, health.now()
                 poll.begin(map)
+
+    def _heard_outdated(self, poll: QuorumPoll) -> Operation[bool]:
+        """Return whether ``poll`` has counted the records of a node that turns out to be outdated."""
+        map, health = self.context.map, self._health
+        within_s = max(0.0, min(health.try_s(map.servers), self.left_s))
+        outdated = yield from health.ages.outdated_among(poll.witnesses, map, within_s)
+        poll.troubles.update({name: away_too_long(name) for name in outdated})
+        return bool(outdated)
 
     def _give_up(self, poll: QuorumPoll, map: StoreMap) -> None:
         self.context.give_up()

@@ -6,6 +6,7 @@ A server's reply counts only if all of these are true:
 - It has the same version of the store's server list as the client.
 - It still has every write that it ever acknowledged. After losing its data, it counts again only once the data has been
   copied back from other servers.
+- It was not away for so long that it may have values whose tombstones are gone (`data.ages`).
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ from typing import Any
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
+from ..data.ages import NodeAges, away_too_long
 from ..data.map import StoreMap
-from ..data.marker import EMPTY, NEW, SERVING, NodeMarker
+from ..data.marker import EMPTY, NEW, SERVING, STALE, NodeMarker
 from ..data.record import Record, RecordKey
 from ..data.requests import (
     CLIENT_OUTDATED,
@@ -67,6 +69,9 @@ class QuorumPoll:
     Subclasses raise it if they must wait for a slow server.
     """
 
+    ages: NodeAges
+    """The client's knowledge of the nodes' ages. The run that settles the poll sets it."""
+
     def __init__(self) -> None:
         self.later_epoch = 0
         """Normally 0. When a server reports that this client's server list is outdated, this holds the newer version
@@ -85,6 +90,8 @@ class QuorumPoll:
     def begin(self, map: StoreMap) -> None:
         """Start or restart this quorum read or write with the server list ``map``, discarding all earlier replies."""
         self._map = map
+        self.witnesses: set[str] = set()
+        """The nodes whose records this poll relies on."""
 
     def requests(self, health: NodeHealth) -> NodeRequests:
         """Return the requests for the next attempt at a quorum read or write, grouped by the name of
@@ -157,6 +164,16 @@ class QuorumPoll:
                 "lost its data or is new)"
             )
         return state != EMPTY
+
+    def _is_witness(self, name: str, compared_ms: int) -> bool:
+        """Note the age that came with a node's records, and return False if the node is known to be outdated."""
+        ages = self.ages
+        ages.note(name, compared_ms)
+        if ages.lagging and ages.is_outdated(name):
+            self.troubles[name] = away_too_long(name)
+            return False
+        self.witnesses.add(name)
+        return True
 
 
 class ReadPoll(QuorumPoll):
@@ -231,12 +248,14 @@ class ReadPoll(QuorumPoll):
             self._poor.add(name)
         elif marker.epoch < self._map.epoch:
             self._outdated.add(name)
+        elif marker.state != EMPTY and not self._is_witness(name, marker.compared_ms):
+            self._poor.add(name)
         elif marker.state == SERVING and (self._map.strict or self._health.is_current(name)):
             self._add(name, self._sent[name], reply.records)
         else:
             if marker.state != SERVING:
                 self._poor.add(name)
-            if self._has_vote(name, marker.state) or not self._map.strict:
+            if self._has_vote(name, marker.state) or (not self._map.strict and marker.began_as != STALE):
                 self._fallback.append((name, self._sent[name], reply.records))
 
     def _marker(self, name: str, reply: RecordsReply) -> NodeMarker | None:

@@ -18,13 +18,13 @@ the old and the new replicas.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Mapping, Sequence
+from collections.abc import Callable, Container, Generator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
 
 from ...errors import OutcomeUnknown, Unavailable, Unsupported
 from ..data.map import StoreMap
-from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp
+from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp, newest_of
 from ..data.requests import Operation
 from ..transport.node_health import NodeHealth
 from . import cache_updates, caspaxos, turns
@@ -96,7 +96,7 @@ class RegisterProtocol:
         """
         record_keys, run = self._record_keys(keys), self._context.begin(until)
         found = yield from run.read(record_keys, spread=spread)
-        newest = [_newest(records) for records in found]
+        newest = [newest_of(records.values()) for records in found]
         differing = [
             index
             for index, records in enumerate(found)
@@ -114,11 +114,20 @@ class RegisterProtocol:
         and ``until`` is the deadline.
 
         The read also shuts out earlier lock holders: from now on, the servers refuse writes with a lower token. Raise
-        `StaleToken` if a later holder has already read or written the key.
+        `StaleToken` if a later holder has already read or written the key. The value keeps its version.
         """
         record_key, run = self._begin_strict(key, until, "get with a token")
-        (heads,) = yield from run.read([record_key], heads=True)
-        return (yield from caspaxos.read(run, record_key, highest_stamp(heads.values()), token))
+        (found,) = yield from run.read([record_key])
+        newest, highest = newest_of(found.values()), highest_stamp(found.values())
+        if newest.stamp.token == highest.token == token:
+            # A write quorum that has this record shuts out earlier holders already.
+            if self.map.read >= self.map.write and all(one.stamp == newest.stamp for one in found.values()):
+                return newest
+            (votes,) = yield from run.write_back([(record_key, newest)])
+            if votes.won:
+                return newest
+            highest = max(highest, votes.highest)
+        return (yield from caspaxos.read(run, record_key, highest, token, newest.stamp))
 
     def check_quorums(self, until: float) -> Operation[None]:
         """Check that every key of the replicated store can currently be read from a quorum, and
@@ -185,7 +194,7 @@ class RegisterProtocol:
             live = self._live(newest)
             if item.expires_ms == SAME_MS:
                 write.expires_ms = 0 if live is None else live.expires_ms
-            return (None if live is None else live.stamp) == version
+            return (live and live.stamp.version) == (version and version.version)
 
         write = caspaxos.ConditionalWrite(item.value, self._record(item, NONE).expires_ms, expects=expects)
         record = yield from caspaxos.write(run, key, write, highest_stamp(heads.values()))
@@ -241,7 +250,7 @@ class RegisterProtocol:
         record_key, run = RecordKey(self.map.partition(key), key), self._context.begin(until)
         turn = yield from turns.take(run, record_key)
         try:
-            record = yield from caspaxos.write(run, record_key, write, self._by_clock(highest))
+            record = yield from caspaxos.write(run, record_key, write, highest)
         except Exception:
             yield from turns.end(turn)
             raise
@@ -302,9 +311,6 @@ class RegisterProtocol:
             rest = list(late)
         return [record.stamp for record in records]
 
-    def _by_clock(self, above: WriteStamp) -> WriteStamp:
-        return above._replace(counter=max(above.counter, self.wall_ms() * 1000))
-
     def _clock_stamp(self, above: WriteStamp) -> WriteStamp:
         self._last_counter = max(self.wall_ms() * 1000, self._last_counter + 1, above.counter + 1)
         return WriteStamp(above.token, self._last_counter, self._context.new_writer())
@@ -338,7 +344,3 @@ def others_written(others: bool) -> Generator[None]:
                 f"the write of several keys failed partway, so some keys are written, and others are not: {error}"
             ) from None
         raise
-
-
-def _newest(records: Mapping[str, Record]) -> Record:
-    return max(records.values(), key=lambda record: record.stamp)

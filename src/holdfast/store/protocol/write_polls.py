@@ -11,7 +11,7 @@ from typing import Any
 
 from ...errors import OutcomeUnknown
 from ..data.map import Sets, StoreMap
-from ..data.record import FENCED, KEPT, NEWER, NONE, Record, RecordKey, WriteStamp
+from ..data.record import FENCED, KEPT, NEWER, NONE, Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import (
     FenceReply,
     NodeRequest,
@@ -273,7 +273,7 @@ class FencePoll(QuorumPoll):
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         reply = self._valid(name, replies[0])
         if isinstance(reply, FenceReply):
-            has_vote = self._has_vote(name, reply.state)
+            has_vote = self._has_vote(name, reply.state) and self._is_witness(name, reply.compared_ms)
             self.votes.count(name, reply.outcome, reply.record.highest, has_vote=has_vote)
             if name in self.votes.yes:
                 self.promised[name] = reply.record
@@ -283,7 +283,7 @@ class FencePoll(QuorumPoll):
         """The newest record in the replies to this Paxos prepare request, and whether all those replies had the same
         version. Refusals are ignored.
         """
-        newest = max(self.promised.values(), key=lambda record: record.stamp)
+        newest = newest_of(self.promised.values())
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())
 
     @property

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
+from ..data.ages import NodeAges
 
 MOST_TRY_S = 0.1
 """The default upper limit for the timeout of a first request to a server, in seconds. The store's option ``try_s``
@@ -154,6 +155,7 @@ class NodeHealth:
         This is needed only if the store's list of servers is fixed in the program. In that setup, another client could
         mistake wiped servers for new ones, and create an empty store on them.
         """
+        self.ages = NodeAges(now)
         self._saved_retries = MAX_RETRY_BUDGET
 
     def update(self, names: Iterable[str]) -> None:

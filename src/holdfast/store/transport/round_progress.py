@@ -12,6 +12,7 @@ from typing import Any
 
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data import marker
+from ..data.record import GRACE_MS
 from ..data.requests import (
     UNKNOWN_NODE,
     NodeRefusal,
@@ -127,6 +128,9 @@ class RoundProgress:
         if sent_at is None:
             return
         self._must_send.discard(name)
+        if (self._health.now() - sent_at) * 1000 > GRACE_MS / 4:
+            # This process was paused. A value in the answer may have been deleted since, and its tombstone be gone.
+            answer = OutcomeUnknown(f"node {name}: its answer is too old to be used")
         self.answers[name] = answer
         if isinstance(answer, Exception):
             self._has_error = True

@@ -207,6 +207,7 @@ class FileNode:
         refuses = ""
         try:
             with self.storage.transaction(writes=True):
+                self._node.free_expired()
                 if self._write_failed:
                     # An earlier write failed, perhaps because the disk is full. To check whether writes
                     # work again, write a real row that expires almost at once. An empty transaction would
