@@ -229,7 +229,9 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
     return [records[index] for index in range(len(missing))]
 
 
-def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float], sources: Sequence[str] = ()) -> Operation[None]:
+def settle(
+    map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float], sources: Sequence[str] = ()
+) -> Operation[None]:
     """Make the replicas of ``key`` agree, by running a round of Paxos that writes its newest value again.
 
     The round needs a quorum, and also every server in ``targets``. Raise `Unavailable` if too few answer, or if other
@@ -249,7 +251,9 @@ def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callab
         highest = max((reply.record.highest for reply in promises.values()), default=highest)
         compared_ms = {name: reply.compared_ms for name, reply in promises.items() if _has_vote(reply.state)}
         unjudged = lagging(compared_ms) - {*targets, *sources}
-        states = {name: reply.state for name, reply in promises.items() if reply.outcome == KEPT and name not in unjudged}
+        states = {
+            name: reply.state for name, reply in promises.items() if reply.outcome == KEPT and name not in unjudged
+        }
         if _enough(map, sets, targets, states):
             newest = newest_of(promises[name].record for name in states if _has_vote(states[name]))
             if newest.stamp == NONE:
