@@ -134,7 +134,7 @@ class StoreDays(StoreHours):
 
 
 async def _maintain_rarely(host: Host) -> None:
-    """Check the nodes once, as each client does. On the first machine, go on to do what `holdfast store repair` does."""
+    """Check the nodes once, as each client does. The first machine goes on to do what `holdfast store repair` does."""
     client = client_of(host)
     with contextlib.suppress(HoldfastError):
         await client.maintainer.begin()

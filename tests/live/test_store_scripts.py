@@ -170,6 +170,8 @@ def without_times(answer: Any) -> Any:
             return answer._replace(now_ms=0, up_ms=None, marker=without_times(answer.marker))
         case RecordsReply():
             return answer._replace(marker=without_times(answer.marker))
+        case FenceReply():
+            return answer._replace(compared_ms=0)
         case bytes():
             return markers.unpack(answer)._replace(compared_ms=0)
         case _:

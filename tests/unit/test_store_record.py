@@ -47,7 +47,7 @@ def test_a_record_of_another_release_is_not_guessed_at() -> None:
 
 @given(st.lists(records, min_size=2, max_size=4, unique_by=lambda record: record.stamp))
 def test_without_fences_the_newest_stands_in_whatever_order_they_come(some: list[Record]) -> None:
-    plain = [record._replace(fence=NONE) for record in some]
+    plain = [record._replace(fence=NONE, expires_ms=record.expires_ms and MOST) for record in some]
     ends: set[Record] = set()
     for order in permutations(plain):
         there = ABSENT

@@ -219,7 +219,7 @@ def test_nothing_is_sent_to_a_node_that_would_refuse_it(nodes: Nodes, map: Store
     maintainer = StoreMaintainer(MemoryAccess(nodes, map))
     drive(maintainer.round())
     key = next(key for key in KEYS if "a" in map.sets(map.partition(key))[0])
-    put(nodes, map, key, b"new", 2, "b")
+    put(nodes, map, key, b"new", nodes.now_ms() * 1000, "b")
     nodes.do("b", StoreHints(map.origin, "a", [(place(map, key), nodes.record("b", map, key))]))
     nodes.refusing.add("a")
     refused: list[NodeRequest] = []

@@ -24,6 +24,8 @@ from holdfast.store.data.requests import (
 from holdfast.store.protocol.register import WriteItem
 
 K = b"key"
+SOON = (WALL_S + 1010) * 1_000_000
+"""A counter above those that clients choose in the first seconds of a test."""
 
 
 def place_in(nodes: Nodes, key: bytes = K) -> RecordKey:
@@ -103,7 +105,7 @@ def test_a_read_that_finds_nodes_that_differ_writes_the_newest_back_before_it_an
     client = nodes.client()
     client.run(client.registers.set(WriteItem(K, b"old"), client.until()))
     first, second, third = nodes.map.sets(nodes.map.partition(K))[0]
-    newer = Record(WriteStamp(0, 9, 9), b"new")
+    newer = Record(WriteStamp(0, SOON + 9, 9), b"new")
     plant(nodes, first, newer)
     assert client.run(client.registers.get(K, client.until())).value == b"new"
     assert sum(stands(nodes, name).value == b"new" for name in (first, second, third)) >= 2
@@ -117,7 +119,7 @@ def test_a_node_that_lost_its_memory_has_no_vote_until_it_was_filled() -> None:
     client.run(client.registers.set(WriteItem(K, b"v"), client.until()))
     first, second, third = nodes.map.sets(nodes.map.partition(K))[0]
     nodes.forget(first)
-    plant(nodes, third, Record(WriteStamp(0, 2, 1), b"newest"))  # and so on a quorum, of which one forgot
+    plant(nodes, third, Record(WriteStamp(0, SOON + 2, 1), b"newest"))  # and so on a quorum, of which one forgot
     nodes.down.add(second)
     for state in (None, markers.EMPTY):
         if state:
@@ -291,7 +293,7 @@ def test_compare_and_set_writes_over_what_was_expected_only() -> None:
     done, first = client.run(client.registers.cas(WriteItem(K, b"one"), None, client.until()))
     assert (done, first.value) == (True, b"one")
     assert not client.run(client.registers.cas(WriteItem(K, b"x"), None, client.until()))[0]
-    assert not client.run(client.registers.cas(WriteItem(K, b"x"), WriteStamp(0, 99, 99), client.until()))[0]
+    assert not client.run(client.registers.cas(WriteItem(K, b"x"), WriteStamp(0, SOON + 99, 99), client.until()))[0]
     version = client.run(client.registers.get(K, client.until())).stamp
     done, second = client.run(client.registers.cas(WriteItem(K, b"two"), version, client.until()))
     assert (done, second.value) == (True, b"two")
@@ -341,9 +343,9 @@ def test_what_one_node_took_and_a_fence_refused_elsewhere_does_not_return_once_i
     client = nodes.client()
     client.run(client.registers.set(WriteItem(K, b"old"), client.until()))
     first, second, third = nodes.map.sets(nodes.map.partition(K))[0]
-    plant(nodes, third, Record(WriteStamp(0, 5, 5), b"ghost"))
+    plant(nodes, third, Record(WriteStamp(0, SOON + 5, 5), b"ghost"))
     for name in (first, second):
-        nodes.shelves[name].do(RaiseFence(nodes.map.origin, place_in(nodes), WriteStamp(0, 9, 9)))
+        nodes.shelves[name].do(RaiseFence(nodes.map.origin, place_in(nodes), WriteStamp(0, SOON + 9, 9)))
     nodes.down.add(third)
     assert client.run(client.registers.get_fenced(K, 0, client.until())).value == b"old"
     done, _ = client.run(client.registers.cas(WriteItem(K, b"new"), stands(nodes, first).stamp, client.until()))
@@ -357,9 +359,9 @@ def test_a_read_whose_write_back_a_fence_refuses_settles_what_stands() -> None:
     client = nodes.client()
     client.run(client.registers.set(WriteItem(K, b"old"), client.until()))
     first, second, third = nodes.map.sets(nodes.map.partition(K))[0]
-    plant(nodes, first, Record(WriteStamp(0, 5, 5), b"half"))
+    plant(nodes, first, Record(WriteStamp(0, SOON + 5, 5), b"half"))
     for name in (second, third):
-        nodes.shelves[name].do(RaiseFence(nodes.map.origin, place_in(nodes), WriteStamp(0, 9, 9)))
+        nodes.shelves[name].do(RaiseFence(nodes.map.origin, place_in(nodes), WriteStamp(0, SOON + 9, 9)))
     told = client.run(client.registers.get(K, client.until())).value
     for gone in (first, second, third):
         nodes.down = {gone}
@@ -371,7 +373,7 @@ def test_a_put_under_an_older_token_that_one_node_has_does_not_come_back_after_a
     client = nodes.client()
     client.run(client.registers.put(WriteItem(K, b"five"), 5, client.until()))
     first, _, third = nodes.map.sets(nodes.map.partition(K))[0]
-    plant(nodes, third, Record(WriteStamp(5, 9, 9), b"ghost", fence=WriteStamp(5, 9, 9)))
+    plant(nodes, third, Record(WriteStamp(5, SOON + 9, 9), b"ghost", fence=WriteStamp(5, SOON + 9, 9)))
     nodes.down = {third}
     assert client.run(client.registers.get_fenced(K, 6, client.until())).value == b"five"
     nodes.down = {first}
@@ -391,7 +393,7 @@ def test_a_compare_and_set_that_one_node_took_before_a_fence_came_is_found_and_t
         if isinstance(order, WriteRecords) and order.records:
             asked.append(name)
             if len(asked) > 1:
-                nodes.shelves[name].do(RaiseFence(nodes.map.origin, place_in(nodes), WriteStamp(0, 99, 9)))
+                nodes.shelves[name].do(RaiseFence(nodes.map.origin, place_in(nodes), WriteStamp(0, SOON + 99, 9)))
 
     nodes.before = fence
     done, stands = client.run(client.registers.cas(WriteItem(K, b"new"), version, client.until()))
@@ -404,6 +406,8 @@ def overtaken(seed: int) -> str:
     nodes = Nodes()
     client, other = nodes.client(2 * seed), nodes.client(2 * seed + 1)
     client.run(client.registers.set(WriteItem(K, b"0"), client.until()))
+    plant(nodes, "a", Record(WriteStamp(0, SOON, 1), b"0"))  # so that both choose the same counter
+    plant(nodes, "b", Record(WriteStamp(0, SOON, 1), b"0"))
     version = client.run(client.registers.get(K, client.until())).stamp
     asked: list[str] = []
 

@@ -9,7 +9,7 @@ from store_access import Nodes, place, put, serving
 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import StoreMap
-from holdfast.store.data.record import NONE, Record, WriteStamp
+from holdfast.store.data.record import GRACE_MS, NONE, Record, WriteStamp
 from holdfast.store.data.requests import RaiseFence, ReadRecords, StoreHints, WriteRecords
 from holdfast.store.maintenance.repair import PAGE, CopyJob, CopyPage, copy_page, deliver_page, drop_page
 from holdfast.store.maintenance.sending import MapOutdated
@@ -144,10 +144,11 @@ def test_a_write_between_the_look_and_the_copy_is_not_put_below_a_fence(nodes: N
 
 
 def test_hints_are_delivered_and_forgotten(nodes: Nodes, map: StoreMap) -> None:
-    kept = [(place(map, f"k{number}"), Record(WriteStamp(0, 3, 1), b"x")) for number in range(5)]
-    nodes.do("a", StoreHints(map.origin, "c", kept))
+    kept = [(place(map, f"k{number}"), Record(WriteStamp(0, nodes.now_ms() * 1000, 1), b"x")) for number in range(5)]
+    old = Record(WriteStamp(0, (nodes.now_ms() - GRACE_MS) * 1000, 1), b"may have been deleted since")
+    nodes.do("a", StoreHints(map.origin, "c", [*kept, (place(map, "old"), old)]))
     done = nodes.run(deliver_page(map, "a", "c", 0))
-    assert done.sent == 5
+    assert (done.sent, nodes.holders(map, "old")) == (5, {})
     assert all(nodes.record("c", map, f"k{number}").value == b"x" for number in range(5))
     assert nodes.run(deliver_page(map, "a", "c", 0)).seen == 0
 

@@ -74,6 +74,9 @@ class WriteRecords(NamedTuple):
     origin: RequestOrigin
     # The keys and values to write. A client may send none, just to tell the server about a new configuration version.
     records: Sequence[tuple[RecordKey, Record]]
+    # In a cache, a value that expires needs a tombstone only while the record that it replaces could live elsewhere.
+    # Redis nodes then purge it sooner.
+    is_cache: bool = False
 
 
 class WriteReply(NamedTuple):

@@ -146,7 +146,7 @@ def _key_parts(prefix: bytes) -> tuple[_NumberCache, _NumberCache]:
 
 def _write_records(prefix: bytes, request: WriteRecords) -> PackedRequest:
     keys = [prefix + stored_key(key) for key, _ in request.records]
-    args = [record.pack() for _, record in request.records]
+    args = [*(record.pack() for _, record in request.records), b"cache" if request.is_cache else b""]
     return _script_call(
         scripts.WRITE_RECORDS, (prefix + b"node", *keys), (*_origin(request.origin), *args), _parse_write
     )

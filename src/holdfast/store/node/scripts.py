@@ -54,20 +54,25 @@ local function free_expired(prefix, now, most)
 end
 
 -- Store a value that expires, or a tombstone. It is kept for another GRACE ms, so that all replicas learn of it.
+-- `freed` is `Record.freed_at_ms`. For caches, see `WriteRecords.is_cache`.
 local function write_ending(key, data)
   local call, time = redis.call, redis.call('TIME')
   local now, prefix = time[1] * 1000 + math.floor(time[2] / 1000), string.sub(KEYS[1], 1, -5)
   local flags, _, counter, writer, expires = struct.unpack('>BI8I8I8I8', data, 2)
   local index, name = prefix .. 'expiring', string.sub(key, #prefix + 1)
+  local keep_ms = math.max(expires - now, 0) + GRACE
   if flags % 2 == 1 then
     call('DEL', key) -- after a DEL, a server that is out of memory accepts the SET as well
     redis.pcall('ZREM', index, name)
-  elseif #data > SMALL then
-    free_expired(prefix, now, 4)
+    return call('SET', key, data, 'PX', string.format('%.0f', keep_ms))
   end
-  call('SET', key, data, 'PX', string.format('%.0f', math.max(expires - now, 0) + GRACE))
-  if flags % 2 == 0 and #data > SMALL then
-    local freed = expires + math.max(0, math.min(GRACE, now - math.floor(counter / 1000))) + FREED_AFTER
+  local freed = expires + math.max(0, math.min(GRACE, now - math.floor(counter / 1000))) + FREED_AFTER
+  local former_ms = ARGV[#ARGV - 1] == 'cache' and call('PTTL', key) or -1 -- -1 is for ever, and -2 for no key
+  if former_ms ~= -1 then keep_ms = math.min(keep_ms, math.max(former_ms, freed - now, FREED_AFTER)) end
+  local is_listed = #data > SMALL and now + keep_ms > freed + FREED_AFTER
+  if is_listed then free_expired(prefix, now, 4) end
+  call('SET', key, data, 'PX', string.format('%.0f', keep_ms))
+  if is_listed then
     redis.pcall('ZADD', index, string.format('%.0f', freed), name)
     if writer % 16 == 0 then -- a server that evicts keys leaves their entries behind
       local listed, keys = redis.pcall('ZCARD', index), redis.pcall('DBSIZE')
@@ -195,7 +200,7 @@ if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]
   local layout, store, epoch, state, of =
     string.match(call('GET', KEYS[1]) or '', '^([^ ]+) ([^ ]+) ([^ ]+) ([^ ]+) [^ ]+ ([^ ]+) ')
-  if layout == LAYOUT and store == ARGV[1] and epoch == ARGV[2] and of == ARGV[4] then
+  if layout == LAYOUT and store == ARGV[1] and epoch == ARGV[2] and of == ARGV[5] then
     local stored = call('GETRANGE', KEYS[2], '0', '25')
     local token, counter, _, expires = unpack('>I8I8I8I8', new, 3)
     local format, flags, old_token, old_counter = RECORDS, 0, 0, 0
@@ -211,7 +216,7 @@ end
 
 # This script writes versioned values to one replica of the key-value store.
 # KEYS: the replica's metadata key, then the keys to write.
-# ARGV: the store's ID, the client's configuration version, then the values.
+# ARGV: the store's ID, the client's configuration version, the values, then 'cache' if the store is one.
 # Reply: the replica's state, such as "serving", and a string with one letter per value:
 #   "k": stored.
 #   "n": not stored, because the replica has a newer value.

@@ -95,7 +95,7 @@ class ConditionalWrite:
 def read(
     run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None, seen: WriteStamp = NONE
 ) -> Operation[Record]:
-    """Read ``key`` through consensus. ``highest`` is the key's highest stamp or fence so far, ``seen`` its value's stamp.
+    """Read ``key`` through consensus. ``highest`` is its highest known stamp or fence, and ``seen`` its value's stamp.
 
     With a ``token``, the value is written again under that token, so that no pending write of an earlier holder can
     replace it. Raise `StaleToken` if the key was already accessed with a higher token.

@@ -169,7 +169,8 @@ class WritePoll(QuorumPoll):
         for name, indexes in self._sent.items():
             for index in indexes:
                 self.votes[index].sent(name)
-            requests[name] = [WriteRecords(self._map.origin, [self.records[index] for index in indexes])]
+            records = [self.records[index] for index in indexes]
+            requests[name] = [WriteRecords(self._map.origin, records, not self._map.strict)]
         for name, indexes in away.items():
             if indexes and name not in health.refusing:
                 health.missed_write(name)
