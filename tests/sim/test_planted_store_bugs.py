@@ -8,10 +8,10 @@ import pytest
 
 from holdfast.store.data import record
 from holdfast.store.data.map import Sets, StoreMap
-from holdfast.store.data.record import Record
+from holdfast.store.data.record import Record, WriteStamp
 from holdfast.store.maintenance import diagnosis
 from holdfast.store.protocol import caspaxos
-from holdfast.store.protocol.polling import OperationRun
+from holdfast.store.protocol.polling import OperationRun, PollingContext
 from holdfast.store.protocol.read_poll import QuorumPoll
 from holdfast.store.protocol.write_polls import VoteCount
 from holdfast.store.transport.node_health import NodeHealth
@@ -72,6 +72,27 @@ def who_takes_no_writes_missed_none(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(NodeHealth, "refused_write", lambda self, name: None)
 
 
+def counters_start_again_after_a_purge(patch: pytest.MonkeyPatch) -> None:
+    next_stamp = PollingContext.next_stamp
+
+    def by_one(self: PollingContext, highest: WriteStamp, token: int | None = None) -> WriteStamp:
+        return next_stamp(self, highest, token)._replace(counter=highest.counter + 1)
+
+    patch.setattr(PollingContext, "next_stamp", by_one)
+
+
+def the_token_of_an_old_tombstone_wins(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(record, "outlives", lambda later, ended: False)
+
+
+def only_the_maintainer_judges_ages(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(QuorumPoll, "_is_witness", lambda self, name, compared_ms: True)
+
+
+def all_writers_draw_the_same_id(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(PollingContext, "new_writer", lambda self: 2**40)
+
+
 @pytest.mark.parametrize(
     "plant",
     [
@@ -113,6 +134,27 @@ def test_what_nodes_forgot_or_refused_and_nobody_noticed_is_found(
     with monkeypatch.context() as patch:
         plant(patch)
         seed = next((seed for seed in SEEDS if verdict in wrong(seed, protocol)), None)
+    assert seed is not None
+    assert not wrong(seed, protocol), "without it, the same seed is fine"
+
+
+@pytest.mark.parametrize(
+    ("plant", "protocol", "first"),
+    [
+        (counters_start_again_after_a_purge, "store-days", 1),
+        (the_token_of_an_old_tombstone_wins, "store-days", 1),
+        (only_the_maintainer_judges_ages, "store-days", 1),
+        (all_writers_draw_the_same_id, "strict-counter", 1),
+    ],
+    ids=lambda one: getattr(one, "__name__", None),
+)
+@pytest.mark.slow
+def test_what_lets_an_old_record_win_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], protocol: str, first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        plant(patch)
+        seed = next((seed for seed in range(first, 200) if wrong(seed, protocol) & {"linearizable", "counts"}), None)
     assert seed is not None
     assert not wrong(seed, protocol), "without it, the same seed is fine"
 
