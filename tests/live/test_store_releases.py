@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -95,6 +96,30 @@ def test_programs_of_two_releases_share_a_store(nodes: QuorumServers) -> None:
             assert [older.call("get", key) for key in KEYS[:5]] == ["new", None, "newer", "older", "old"]
             older.call("set", KEYS[1], "again")
             assert store.get(KEYS[1]) == b"again"
+    finally:
+        older.close()
+
+
+def test_an_older_release_reads_what_was_freed_or_read_with_a_token(nodes: QuorumServers) -> None:
+    import redis
+
+    older = OlderUser(urls(nodes))
+    try:
+        older.call("set", "read", "old")
+        older.call("set", "expires", "old")
+        with (
+            holdfast.ShardedStore(urls(nodes), name=NAME, within_s=20.0) as store,
+            redis.Redis(port=nodes.servers[0].port) as node,
+        ):
+            assert store.entry("read") == store.entry("read", token=7)
+            store.set("expires", bytes(10_000), ttl_s=0.1)
+            (stored,) = node.keys("*:expires")
+            while not 0 < node.strlen(stored) < 100 or store.get("expires"):
+                time.sleep(0.05)
+            assert [older.call("get", key) for key in ("read", "expires")] == ["old", None]
+            for key in ("read", "expires"):
+                older.call("set", key, "later")
+                assert store.get(key) == b"later"
     finally:
         older.close()
 

@@ -95,12 +95,13 @@ class Orders:
 
     def __init__(self, random: Random) -> None:
         self.random = random
+        self.began_us = (now_ms() - 60_000) * 1000
         self.keys = [
             RecordKey(number * 1000 % 1024, key) for number, key in enumerate((b"a", b"\0:\r\n\xff", b"b" * 300))
         ]
 
     def stamp(self) -> WriteStamp:
-        some = (0, 1, 2, 255, 256, 2**32, MOST - 1, MOST)
+        some = (0, 1, 2, 255, 256, 2**32, self.began_us, MOST - 1, MOST)
         return WriteStamp(*(self.random.choice(some) for _ in range(3)))
 
     def record(self) -> Record:
@@ -260,6 +261,43 @@ def test_what_was_deleted_is_kept_for_an_hour_however_wrong_a_clients_clock_and_
     assert list(all_of(node, ScanRecords(0, 100))) == [live], "nobody is told of what is so old"
     node.do(WriteRecords(origin, [(gone, Record(WriteStamp(0, 2, 1), b"again"))]))
     assert node.raw(b"PTTL", prefix + b"0002:gone") == -1, "a value that is written again does not go with the old one"
+
+
+def test_a_full_node_frees_expired_values_and_keeps_their_tombstones(node: RedisNode) -> None:
+    origin, prefix = RequestOrigin("mine", 1), f"holdfast:store:{NAME}:".encode()
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    keys = [RecordKey(1, b"%d" % number) for number in range(4)]
+    stamp, fence = WriteStamp(0, now_ms() * 1000, 1), WriteStamp(0, now_ms() * 1000, 2)
+    later = stamp._replace(counter=stamp.counter + 1)
+    ended = Record(stamp, bytes(1000), now_ms() + 300)
+    fenced, renewed, lasting = ended._replace(fence=fence), Record(later, bytes(1000), now_ms() + HOUR_MS), Record(later, bytes(1000))
+    node.do(WriteRecords(origin, list(zip(keys, (ended, fenced, ended, ended), strict=True))))
+    node.do(WriteRecords(origin, [(keys[2], renewed), (keys[3], lasting)]))
+    node.raw(b"CONFIG", b"SET", b"maxmemory", b"1")
+    try:
+        while node.raw(b"ZCARD", prefix + b"expiring") > 1:
+            assert "OOM" in node.do(ProbeNode(origin)).refuses
+            time.sleep(0.05)
+    finally:
+        node.raw(b"CONFIG", b"SET", b"maxmemory", b"0")
+    freed = [ended._replace(value=None), fenced._replace(value=None)]
+    assert node.do(ReadRecords(keys)).records == [*freed, renewed, lasting]
+    assert node.raw(b"PTTL", prefix + b"0001:0") > HOUR_MS / 2
+    node.do(WriteRecords(origin, [(keys[2], Record(later._replace(token=1), None, now_ms()))]))
+    assert not node.raw(b"EXISTS", prefix + b"expiring")
+
+
+@pytest.mark.parametrize(("former_ms", "kept_ms"), [(None, 60_000), (600_000, 600_000), (0, HOUR_MS + 60_000)])
+def test_a_cache_keeps_an_expired_key_only_while_the_value_that_it_replaced_could_live(
+    node: RedisNode, former_ms: int | None, kept_ms: int
+) -> None:
+    origin, key = RequestOrigin("mine", 1), RecordKey(1, b"k")
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    for number, for_ms in enumerate((former_ms, 60_000)):
+        if for_ms is not None:
+            record = Record(WriteStamp(0, now_ms() * 1000 + number, 1), b"v", for_ms and now_ms() + for_ms)
+            node.do(WriteRecords(origin, [(key, record)], is_cache=True))
+    assert abs(node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:k".encode()) - kept_ms) < 30_000
 
 
 @pytest.mark.parametrize("name", [NAME.replace("[a]", "a"), f"{NAME}:2024"])
