@@ -270,7 +270,11 @@ def test_a_full_node_frees_expired_values_and_keeps_their_tombstones(node: Redis
     stamp, fence = WriteStamp(0, now_ms() * 1000, 1), WriteStamp(0, now_ms() * 1000, 2)
     later = stamp._replace(counter=stamp.counter + 1)
     ended = Record(stamp, bytes(1000), now_ms() + 300)
-    fenced, renewed, lasting = ended._replace(fence=fence), Record(later, bytes(1000), now_ms() + HOUR_MS), Record(later, bytes(1000))
+    fenced, renewed, lasting = (
+        ended._replace(fence=fence),
+        Record(later, bytes(1000), now_ms() + HOUR_MS),
+        Record(later, bytes(1000)),
+    )
     node.do(WriteRecords(origin, list(zip(keys, (ended, fenced, ended, ended), strict=True))))
     node.do(WriteRecords(origin, [(keys[2], renewed), (keys[3], lasting)]))
     node.raw(b"CONFIG", b"SET", b"maxmemory", b"1")

@@ -112,6 +112,7 @@ def test_a_new_counter_in_a_cache_wins_against_a_tombstone_on_a_silent_node() ->
     store = Store(replicas=2, quorum=1)
     with_a_late_tombstone(store, 0)
     store.nodes.down = {store.first}
+    store.program.health.failed(store.first, Unavailable("connection refused"))
     assert [store.program.call("incr", 1, None) for _ in range(2)] == [1, 2]
     store.nodes.down = set()
     store.repair()

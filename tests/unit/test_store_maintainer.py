@@ -247,7 +247,10 @@ def test_a_node_for_which_hints_were_kept_is_behind_until_it_was_compared(
     key = KEYS[0]
     first, *others = map.sets(map.partition(key))[0]
     spare = map.spares(map.partition(key))[0]
-    nodes.do(spare, StoreHints(map.origin, first, [(place(map, key), Record(WriteStamp(0, nodes.now_ms() * 1000, 7), b"hinted"))]))
+    nodes.do(
+        spare,
+        StoreHints(map.origin, first, [(place(map, key), Record(WriteStamp(0, nodes.now_ms() * 1000, 7), b"hinted"))]),
+    )
     missed = next(key for key in KEYS[1:] if set(map.sets(map.partition(key))[0]) == {first, *others})
     put(nodes, map, missed, b"missed", 2, *others)
     rounds(maintainer, lambda: nodes.record(first, map, key).value == b"hinted")

@@ -20,6 +20,7 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from ..data.ages import is_outdated
 from ..data.map import StoreMap
 from ..data.marker import (
     BEHIND,
@@ -37,14 +38,6 @@ from ..data.requests import ProbeReply
 from .beats import put_back, was_restarted
 from .eviction import eviction_trouble
 from .founding import NO_HISTORY, NodeHistory, begins_as, served_before, taken_for_new, young_ms
-
-TOO_OLD_MS = GRACE_MS // 2
-"""How many milliseconds a server may be more out of date than the others before its data is discarded. This is measured
-from when each server was last known to be up to date.
-
-A server that lags further may have missed deletions whose tombstones the others have purged. Keeping its data would
-bring the deleted keys back.
-"""
 
 REPAIR_MS = GRACE_MS // 6
 """The interval between routine repairs, in milliseconds. They compare the replicas' data even if no server is
@@ -148,6 +141,8 @@ class Diagnosis(NamedTuple):
     """How many milliseconds to wait before creating a new store on servers that have only just started. The wait gives
     clients time to notice if those servers really belong to an existing store, and have lost its data.
     """
+    waiting: Mapping[str, NodeMarker] = {}
+    """The markers of outdated nodes that cannot be emptied yet, because a node that could fill them is silent."""
 
 
 def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHistory = NO_HISTORY) -> Diagnosis:
@@ -202,10 +197,17 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     ages = {name: max(0, replies[name].now_ms - marker.compared_ms) for name, marker in markers.items()}
     # An empty node may hold old records too, such as those of a snapshot.
     judged = [name for name, marker in markers.items() if counts(marker) or marker.began_as == RETURNED]
-    aged = [name for name in judged if _too_old(map, name, ages[name], ages, markers)]
+    intact = {name: ages[name] for name, marker in markers.items() if counts(marker)}
+    aged = [name for name in judged if is_outdated(map, name, ages[name], intact)]
     needs += [NodeNeed(AGED, name, markers.pop(name).incarnation) for name in aged]
+    silent = map.servers.keys() - replies.keys()
+    waiting = {
+        name: markers.pop(name)
+        for name in intact
+        if name in markers and is_outdated(map, name, ages[name], intact, silent)
+    }
     for name, marker in restarted.items():
-        old = _too_old(map, name, replies[name].now_ms - marker.compared_ms, ages, markers)
+        old = is_outdated(map, name, replies[name].now_ms - marker.compared_ms, intact)
         needs.append(NodeNeed(JOIN, name, STALE if old else RETURNED if served else NEW))
     needs += _missed_writes(replies, markers, ages, history)
     writable = {name: marker for name, marker in markers.items() if not replies[name].refuses}
@@ -220,7 +222,7 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         needs.append(NodeNeed(REPAIR))
     elif any(counts(marker) and ages[name] > REPAIR_MS for name, marker in writable.items()):
         needs.append(NodeNeed(REPAIR, detail=OVERDUE))
-    return Diagnosis(needs, markers, {name: ages[name] for name in markers}, unusable, young)
+    return Diagnosis(needs, markers, {name: ages[name] for name in markers}, unusable, young, waiting)
 
 
 def _missed_writes(
@@ -254,22 +256,6 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
     for name, marker in markers.items():
         if marker.state == EMPTY:
             yield NodeNeed(CLEAR if marker.began_as == STALE else FILL, name, marker.incarnation)
-
-
-def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the server ``name`` is so stale that it should be wiped and refilled from other replicas. It must
-    lag behind those replicas by more than `TOO_OLD_MS`.
-
-    ``age_ms`` is the time since it was last in sync. ``ages`` has that time for every server.
-    """
-    # Discarding a stale server's data must not destroy the last copy of a key. So first find the servers that still
-    # have their data and are much more up to date.
-    fresher = {other for other, marker in markers.items() if counts(marker) and age_ms - ages[other] > TOO_OLD_MS}
-    if not fresher:
-        return False
-    needed = map.covering if map.strict else 1
-    kept = (map.sets(partition)[0] for partition in range(map.partitions))
-    return all(len(fresher.intersection(names) - {name}) >= needed for names in kept if name in names)
 
 
 def counts(marker: NodeMarker | None) -> bool:

@@ -109,7 +109,7 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
     """Put a replicated store's empty servers into service without restoring their data, and return their names.
-    Acknowledged writes may be lost for good.
+    Acknowledged writes may be lost for good. Outdated nodes that wait for a silent one count again as well.
 
     ``began_as`` labels them as `RETURNED` (came back without their data) or `NEW` (never used). Never label a wiped
     server `NEW`: its earlier clients would take that for an undetected data loss, and stop using it.
@@ -126,4 +126,8 @@ async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str
         present, new = diagnosis.markers[name].incarnation, new_incarnation(name, began_as, random_id(access))
         change = ChangeState(map.origin, present, SERVING, new, age_ms=max(diagnosis.ages.values()))
         await _change(access, name, change)
-    return lost
+    for name, marker in diagnosis.waiting.items():
+        await _change(
+            access, name, ChangeState(map.origin, marker.incarnation, BEHIND, age_ms=min(diagnosis.ages.values()))
+        )
+    return [*lost, *diagnosis.waiting]

@@ -134,6 +134,8 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
             found[name] = diagnosis.unusable[name]
         elif reply.refuses:
             found[name] = f"takes no writes: {reply.refuses}"
+        elif name in diagnosis.waiting:
+            found[name] = _waiting(map)
         elif marker is None:
             found[name] = "was restarted, and has not joined the store again yet"
         elif marker.state == EMPTY:
@@ -150,6 +152,13 @@ def _state(survey: NodeSurvey, name: str) -> str:
     missed = any((need.what, need.node) == (MISSED, name) for need in survey.diagnosis.needs)
     hinted = any(name in survey.replies[holder].hinted for holder in survey.diagnosis.markers)
     return BEHIND if state == SERVING and (missed or hinted) else state
+
+
+def _waiting(map: StoreMap) -> str:
+    return (
+        "was out of touch for too long, and is refilled when the other nodes answer; to use its data, which may "
+        f"bring back deleted keys, run: {map.command('repair', '--accept-loss')}"
+    )
 
 
 def _lost(map: StoreMap) -> str:
@@ -172,7 +181,7 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
         server.url,
         server.weight,
         server.zone,
-        diagnosis.unusable.get(name, UNMARKED),
+        _waiting(map) if name in diagnosis.waiting else diagnosis.unusable.get(name, UNMARKED),
         trouble="; ".join(filter(None, (refuses, eviction_trouble(reply, strict=map.strict)))),
         synced=reply.run_id == SYNCED,
         evicts=reply.evicts,

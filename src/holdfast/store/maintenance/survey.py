@@ -55,6 +55,7 @@ class NodeSurvey:
             if reply.refuses:
                 health.refused_write(name)
         self.probed_at = now = access.now()
+        health.ages.learn(access.map, replies)
         diagnosis = diagnose(access.map, replies, self._memory.history(access.map, now))
         if not self._may_create_store and access.map.is_static:
             needs = [need for need in diagnosis.needs if (need.what, need.detail) not in FOUNDING]
