@@ -13,8 +13,8 @@ from typing import Any, ClassVar
 from holdfast.engines.memory import MemoryEngine
 from holdfast.store.data import marker as markers
 from holdfast.store.data.map import Server, StoreMap
-from holdfast.store.data.requests import JoinStore
-from holdfast.store.maintenance.diagnosis import counts
+from holdfast.store.data.requests import JoinStore, SumRecords
+from holdfast.store.maintenance.diagnosis import counts, to_compare
 
 from ..clocks import Clock
 from ..environment import Environment
@@ -44,6 +44,7 @@ class StoreNodes(Backend):
     * ``amnesia``: all nodes restart without their data, at once or one after the other within seconds.
     * ``long bounce``, ``long halt``, ``long part``: an outage that is measured in graces. It is skipped unless all
       nodes are well.
+    * ``long twins``: two nodes are cut off at once, at a moment at which no node has missed a write.
     """
 
     name = "store"
@@ -103,6 +104,8 @@ class StoreNodes(Backend):
         match fault.kind:
             case "long bounce" | "long halt" | "long part":
                 return self.broken(number, fault._replace(kind=fault.kind[5:])) if self.is_whole else None
+            case "long twins":
+                return self._two_cut_off(number)
             case "bounce" | "wipe":
                 return self._stop(server, wipe=fault.kind == "wipe")
             case "amnesia":
@@ -134,6 +137,15 @@ class StoreNodes(Backend):
                 return server.clock.mend
             case _:
                 return None
+
+    def _two_cut_off(self, number: int) -> Callable[[], object] | None:
+        map = self.map_cell.map
+        if map.moving or not self.is_whole:
+            return None
+        sums = {name: self.servers[name].execute(SumRecords(0, 1000)).sums for name in map.servers}
+        if to_compare(map, sums)[0]:
+            return None
+        return _made_lossy([routes[at] for routes in self.environment.request_routes for at in (number, number - 1)])
 
     def _all_wiped(self, fault: Fault) -> Callable[[], object] | None:
         """Restart all nodes without their data, at once or one after the other."""

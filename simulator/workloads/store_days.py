@@ -1,7 +1,7 @@
 """Workloads in which a store outlives its tombstones: keys are deleted, expire and return, while nodes are away.
 
-Times are measured in graces. The faults stay within what the store assumes: one node at a time is away for long or
-loses its data, and the others can be repaired meanwhile.
+Times are measured in graces. The faults stay within what the store assumes: one node at a time loses its data or is
+away for long, and two are away only if neither has missed a deletion before.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from .stores import WITHIN_S, Store, change_nodes, client_of, compare_and_set, n
 
 KEYS = "klmnpqrs"
 GRACE = "store.data.record.GRACE_MS"
-OUTAGES = ("long bounce", "long bounce", "long halt", "long part")
+OUTAGES = ("long bounce", "long bounce", "long halt", "long part", "long twins")
 LOSES_DATA = ("bounce", "wipe", "turn")
 FILL_S = 30.0
 ALL_LARGE = (("store.data.record.SMALL_BYTES", 0), ("lua.SMALL", 0))
