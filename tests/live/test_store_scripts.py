@@ -259,6 +259,13 @@ def test_what_was_deleted_is_kept_for_an_hour_however_wrong_a_clients_clock_and_
         assert node.raw(b"PTTL", prefix + b"0001:live") == -1
         assert HOUR_MS - 60_000 < node.raw(b"PTTL", prefix + b"0002:gone") <= HOUR_MS
     assert list(all_of(node, ScanRecords(0, 100))) == [live], "nobody is told of what is so old"
+    for renews in (False, True):
+        node.raw(b"PEXPIRE", prefix + b"0002:gone", b"600000")
+        node.do(SumRecords(0, 100, renews))
+        assert (node.raw(b"PTTL", prefix + b"0002:gone") > 600_000, node.raw(b"PTTL", prefix + b"0001:live")) == (
+            renews,
+            -1,
+        )
     node.do(WriteRecords(origin, [(gone, Record(WriteStamp(0, 2, 1), b"again"))]))
     assert node.raw(b"PTTL", prefix + b"0002:gone") == -1, "a value that is written again does not go with the old one"
 

@@ -9,7 +9,8 @@ import pytest
 from holdfast.store.data import record
 from holdfast.store.data.map import Sets, StoreMap
 from holdfast.store.data.record import Record, WriteStamp
-from holdfast.store.maintenance import diagnosis
+from holdfast.store.data.requests import SumRecords
+from holdfast.store.maintenance import copying, diagnosis
 from holdfast.store.protocol import caspaxos
 from holdfast.store.protocol.polling import OperationRun, PollingContext
 from holdfast.store.protocol.read_poll import QuorumPoll
@@ -89,6 +90,10 @@ def only_the_maintainer_judges_ages(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QuorumPoll, "_is_witness", lambda self, name, compared_ms: True)
 
 
+def tombstones_go_while_no_repair_is_complete(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(copying, "SumRecords", lambda cursor, limit, renews: SumRecords(cursor, limit))
+
+
 def all_writers_draw_the_same_id(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(PollingContext, "new_writer", lambda self: 2**40)
 
@@ -144,6 +149,7 @@ def test_what_nodes_forgot_or_refused_and_nobody_noticed_is_found(
         (counters_start_again_after_a_purge, "store-days", 1),
         (the_token_of_an_old_tombstone_wins, "store-days", 1),
         (only_the_maintainer_judges_ages, "store-days", 1),
+        (tombstones_go_while_no_repair_is_complete, "store-days", 1),
         (all_writers_draw_the_same_id, "strict-counter", 1),
     ],
     ids=lambda one: getattr(one, "__name__", None),

@@ -281,6 +281,8 @@ class SumRecords(NamedTuple):
 
     cursor: int
     limit: int
+    # Whether the node gives each deleted or expired record on the page a new grace.
+    renews: bool = False
 
 
 class SumReply(NamedTuple):

@@ -84,7 +84,11 @@ class NodeCopier:
         """Make the nodes alike. Return how many partitions differed, and the nodes that now have all earlier writes."""
         access, map, markers = self._access, self._map, self._before.markers
         names = [name for name, marker in markers.items() if counts(marker) and not self._replies[name].refuses]
-        differing, complete = to_compare(map, {name: await self._sums(name) for name in names})
+        # The age of a node that cannot be compared completely stands still, so absent nodes never come to lag behind
+        # it. It has to keep its tombstones for them instead.
+        _, comparable = to_compare(map, {name: {} for name in names})
+        sums = {name: await self._sums(name, renews=name not in comparable) for name in names}
+        differing, complete = to_compare(map, sums)
         await self._copy(CopyJob(map, differing, differing, access.random))
         await self._survey.probe()
         # A node's age counts from the start, since it may have missed writes to keys that were already compared.
@@ -105,12 +109,12 @@ class NodeCopier:
         reply = self._survey.replies.get(name)
         return reply is None or reply.process != self._replies[name].process
 
-    async def _sums(self, name: str) -> Mapping[int, int]:
+    async def _sums(self, name: str, *, renews: bool) -> Mapping[int, int]:
         """Return the checksum of each partition on the node ``name``."""
         sums: defaultdict[int, int] = defaultdict(int)
 
         def add_page(cursor: int) -> Operation[CopyPage]:
-            reply: SumReply = yield from send(name, SumRecords(cursor, PAGE))
+            reply: SumReply = yield from send(name, SumRecords(cursor, PAGE, renews))
             for partition, part in reply.sums.items():
                 sums[partition] = (sums[partition] + part) % (1 << 48)
             return CopyPage(reply.cursor, 0)

@@ -307,12 +307,13 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
     """
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
     probed: ProbeReply = yield from send(holder, ProbeNode(map.origin, settings=False))
-    # An older hint may have been deleted since, and the tombstone be gone. The repair that follows brings what is left.
+    # An older value may have been deleted since, and the tombstone be gone. If not, the repair that follows brings it.
     oldest = (probed.now_ms - GRACE_MS // 2) * 1000
     hints = [
         (key, record)
         for key, record in scanned.records
-        if record.stamp.counter > oldest and any(name in names for names in map.sets(key.partition))
+        if (record.stamp.counter > oldest or record.value is None)
+        and any(name in names for names in map.sets(key.partition))
     ]
     size, start, count = 0, 0, FIRST_VALUES
     while start < len(hints):

@@ -291,6 +291,11 @@ class StoreNode:
         return page._replace(records=[found for found in page.records if found[0].key.startswith(request.prefix)])
 
     def _sum_records(self, request: SumRecords) -> SumReply:
+        if request.renews:
+            now_ms = self._now_ms()
+            for name, data in list(self._storage.scan(RECORDS, request.cursor, request.limit)[1]):
+                if 0 < records.unpack(data[:HEAD_BYTES]).expires_ms < now_ms - GRACE_MS // 4:
+                    self._storage.put(RECORDS, name, data, now_ms + GRACE_MS)
         cursor, found = self._page(RECORDS, request.cursor, request.limit, HEAD_BYTES)
         sums: dict[int, int] = {}
         for (partition, key), head in found:

@@ -247,9 +247,10 @@ def _scan(
     parse: Callable[[Any], Any],
     *,
     begins: bytes = b"",
+    renews: bool = False,
 ) -> PackedRequest:
     pattern = b"%b%b:%b*" % (literal_pattern(prefix), b"[0-9a-f]" * 4, literal_pattern(begins))
-    args = (b"%d" % cursor, b"%d" % limit, pattern, b"%d" % len(prefix), b"%d" % size)
+    args = (b"%d" % cursor, b"%d" % limit, pattern, b"%d" % len(prefix), b"%d" % size, b"%d" % renews)
     return _script_call(script, (), args, parse)
 
 
@@ -269,7 +270,9 @@ def _parse_page(reply: Any) -> ScanReply:
 
 
 def _sum_records(prefix: bytes, request: SumRecords) -> PackedRequest:
-    return _scan(scripts.SUM_RECORDS, prefix, request.cursor, request.limit, HEAD_BYTES, _parse_sums)
+    return _scan(
+        scripts.SUM_RECORDS, prefix, request.cursor, request.limit, HEAD_BYTES, _parse_sums, renews=request.renews
+    )
 
 
 def _parse_sums(reply: Any) -> SumReply:

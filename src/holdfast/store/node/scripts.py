@@ -431,8 +431,8 @@ return 1
 """)
 
 # This Lua fragment reads one page of a store's records with SCAN. Its arguments are the cursor, the page size, a
-# pattern that matches the records' Redis keys, the length of these keys' common prefix, and how many bytes of each
-# record to read (0 for all).
+# pattern that matches the records' Redis keys, the length of these keys' common prefix, how many bytes of each
+# record to read (0 for all), and 1 to renew the grace of tombstones.
 _SCAN = r"""
 local page = call('SCAN', ARGV[1], 'MATCH', ARGV[3], 'COUNT', ARGV[2])
 local from, last = tonumber(ARGV[4]) + 1, tonumber(ARGV[5]) - 1
@@ -442,6 +442,7 @@ local function read(key)
   local data = call('GETRANGE', key, 0, last)
   if data == '' then return nil end
   local expires = unpack('>I8', data, 27)
+  if ARGV[6] == '1' and expires > 0 and call('PTTL', key) < GRACE * 0.75 then call('PEXPIRE', key, GRACE) end
   return not (expires > 0 and expires <= overdue) and data
 end
 """

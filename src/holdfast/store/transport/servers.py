@@ -200,7 +200,8 @@ class FileNode:
         return replies
 
     def _execute(self, request: NodeRequest) -> Any:
-        with self.storage.transaction(writes=type(request) not in READS):
+        writes = request.renews if isinstance(request, SumRecords) else type(request) not in READS
+        with self.storage.transaction(writes=writes):
             return self._node.do(request)
 
     def _probe(self, request: ProbeNode) -> ProbeReply:
