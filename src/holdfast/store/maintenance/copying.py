@@ -84,10 +84,9 @@ class NodeCopier:
         """Make the nodes alike. Return how many partitions differed, and the nodes that now have all earlier writes."""
         access, map, markers = self._access, self._map, self._before.markers
         names = [name for name, marker in markers.items() if counts(marker) and not self._replies[name].refuses]
-        # The age of a node that cannot be compared completely stands still, so absent nodes never come to lag behind
-        # it. It has to keep its tombstones for them instead.
+        # Absent nodes that share a partition cannot be emptied and filled on their return, so they need the tombstones.
         _, comparable = to_compare(map, {name: {} for name in names})
-        sums = {name: await self._sums(name, renews=name not in comparable) for name in names}
+        sums = {name: await self._sums(name, renews=len(comparable) < len(names)) for name in names}
         differing, complete = to_compare(map, sums)
         await self._copy(CopyJob(map, differing, differing, access.random))
         await self._survey.probe()
