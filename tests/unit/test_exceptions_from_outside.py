@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
@@ -87,6 +88,17 @@ def test_an_exit_that_is_looked_up_by_hand_and_dropped_releases_nothing(hf: sync
     lease = lock.__enter__()
     del leave
     assert lease.is_held
+
+
+@pytest.mark.parametrize("sticky", [False, True])
+def test_a_released_lease_runs_no_finalizer_that_could_swallow_a_time_limit(hf: sync.Client, sticky: bool) -> None:
+    lease = hf.lock("x", sticky=sticky).acquire()
+    lease.release()
+    known, calls, before = weakref.ref(lease), list[str](), sys.getprofile()
+    sys.setprofile(lambda frame, event, _: calls.append(frame.f_code.co_name) if event == "call" else None)
+    del lease
+    sys.setprofile(before)
+    assert (known(), calls) == (None, [])
 
 
 @pytest.mark.parametrize("options", [{}, {"sticky": True}, {"strategy": Poll(3600)}])

@@ -60,7 +60,7 @@ class Tracer:
 
 def interrupt_block(at: int) -> bool:
     """Whether a ``with`` has as many lines as to be interrupted at this one."""
-    engine = MemoryEngine()
+    engine, kept = MemoryEngine(), list[BaseException]()
     with sync.Client(engine) as hf:
         other = hf.lock("other").acquire()  # all is opened
         tracer, before = Tracer(at), sys.gettrace()
@@ -68,11 +68,11 @@ def interrupt_block(at: int) -> bool:
             sys.settrace(tracer)
             with hf.lock("x"):
                 pass
-        except KeyboardInterrupt:
-            pass
+        except KeyboardInterrupt as error:
+            kept.append(error)
         finally:
             sys.settrace(before)
-        eventually(lambda: gc.collect() >= 0 and "lock:x" not in engine.queues, what=f"still held: line {at}")
+        eventually(lambda: "lock:x" not in engine.queues, what=f"still held: line {at}")
         with hf.lock("x", timeout_s=60) as lease:
             assert lease.is_held
         other.release()
@@ -82,7 +82,7 @@ def interrupt_block(at: int) -> bool:
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited:RuntimeWarning")
 def test_an_interrupt_between_any_two_lines_leaves_no_lock_taken() -> None:
-    """Where no clean-up can be sure to come, the collected handle gives it back."""
+    """That holds although the exception is kept, and its traceback keeps the lease from being collected."""
     at = 0
     while interrupt_block(at):
         at += 1

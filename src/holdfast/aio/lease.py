@@ -99,6 +99,11 @@ class StickyLease(StickyBase, Lease):
 
         A second call does nothing. Raises `LeaseLost` if the lease had already been lost.
         """
-        claim_state = self._end_use()
-        if claim_state is not None:
-            await self._session.release(claim_state)
+        try:
+            claim_state = self._end_use()
+            if claim_state is not None:
+                await self._session.release(claim_state)
+        except BaseException:
+            self._give_up()
+            raise
+        self._claim_state.handle = None

@@ -107,7 +107,10 @@ class Lock:
         session, spec = self._client.session, self._spec
         held = session.held_leases
         lease: Lease | None = held.callers_lease(spec.key) if spec.reentrant else None
-        if lease is None:
+        if lease is not None:
+            held.push(spec.key, lease, block)
+            return lease
+        try:
             if spec.sticky:
                 use = StickyUse()
                 lease = StickyLease(session, use, spec.on_unsure)
@@ -116,10 +119,13 @@ class Lock:
                 claim_state = leases.new_claim_state(session, spec)
                 lease = Lease(session, claim_state, spec.on_unsure)
                 acquired = await leases.try_acquire(session, claim_state)
-            if not acquired:
-                return None
-        held.push(spec.key, lease, block)
-        return lease
+            if acquired:
+                held.push(spec.key, lease, block)
+        except BaseException:
+            if lease is not None:
+                lease._give_up()  # pyright: ignore[reportPrivateUsage]
+            raise
+        return lease if acquired else None
 
     async def release(self) -> None:
         """Release this lock. If the current task has acquired it several times, undo only the latest acquisition.

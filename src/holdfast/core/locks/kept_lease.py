@@ -34,7 +34,7 @@ class StickyUse:
     many acquisitions can share one lease.
     """
 
-    __slots__ = ("abandoned_watch", "claim_state", "is_ending", "kept_lease", "life", "mailbox", "over")
+    __slots__ = ("abandoned_watch", "claim_state", "handle", "is_ending", "kept_lease", "life", "mailbox", "over")
 
     kept_lease: KeptLease
     mailbox: Mailbox
@@ -47,6 +47,7 @@ class StickyUse:
         # Whether a background task has been asked to release the lock, or to stop waiting for it. This is needed when
         # KeyboardInterrupt or the like cuts `acquire()` or `release()` short.
         self.is_ending = False
+        self.handle: object = None  # a weak reference to the user's lease, whose callback ends this use
         self.life: LeaseLife | None = None
         # If the lock's holder, a thread or task, ends without releasing it, a watcher is stored here. The watcher logs
         # a warning if other clients wait for the lock.

@@ -177,8 +177,7 @@ class LeaseBase(OneInProcess):
 
     def _give_up(self) -> None:
         """Release in the background a lease that was acquired, but never reached the application."""
-        if self._claim_state.admitted and not self._claim_state.ended:
-            self._session.renewer.release_unused(self._claim_state)
+        self._session.renewer.release_unused(self._claim_state)
 
     @property
     def name(self) -> str:

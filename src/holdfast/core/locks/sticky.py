@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import weakref
 
 from ... import forks
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
@@ -221,6 +222,8 @@ class StickyBase(LeaseBase):
 
     def __init__(self, session: Session, use: StickyUse, on_unsure: str = "pass") -> None:
         self._session, self._claim_state, self._on_unsure = session, use, on_unsure
+        # Unlike `__del__`, this runs no code after a release. Python would swallow a time limit or Ctrl-C there.
+        use.handle = weakref.ref(self, functools.partial(_abandon, session, use))
 
     @property
     def token(self) -> int:
@@ -238,7 +241,7 @@ class StickyBase(LeaseBase):
         return self._claim_state.is_ending
 
     def _give_up(self) -> None:
-        self._abandon(self._claim_state)
+        _abandon(self._session, self._claim_state)
 
     def _end_use(self) -> ClaimState | None:
         try:
@@ -246,24 +249,8 @@ class StickyBase(LeaseBase):
             return self._claim_state.kept_lease.end_use(self._claim_state)
         except BaseException:
             # An exception such as KeyboardInterrupt has interrupted the release, so finish it in the background.
-            self._abandon(self._claim_state)
+            self._give_up()
             raise
-
-    def _abandon(self, use: StickyUse) -> None:
-        """Clean up in the background after ``use``, a lock acquisition that its caller has abandoned.
-
-        This releases the lock, or stops waiting for it. It does nothing if the acquisition has already ended.
-        """
-        orphan = self._session.renewer.orphan
-        if use.over:
-            return
-        use.is_ending = True
-        if not hasattr(use, "claim_state"):
-            # `acquire()` was interrupted before it got the lock, for example by Ctrl-C. The caller may still be in the
-            # lock's queue, so schedule a background call that removes it.
-            orphan(None, functools.partial(use.kept_lease.cancel_use, use))
-        elif not use.claim_state.ended:
-            orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))
 
     def _held_claim_state(self) -> ClaimState:
         use = self._claim_state
@@ -274,9 +261,15 @@ class StickyBase(LeaseBase):
             )
         return use.claim_state
 
-    def __del__(self) -> None:
-        """Release the lock if the user has not done so."""
-        # The finalizer may run on a partly initialised object that has no ``_claim_state`` yet.
-        use: StickyUse | None = getattr(self, "_claim_state", None)
-        if use is not None:
-            self._abandon(use)
+
+def _abandon(session: Session, use: StickyUse, _: object = None) -> None:
+    """Release the lock in the background, or stop waiting for it, unless ``use`` has already ended."""
+    if not use.over:
+        use.is_ending = True
+        if not hasattr(use, "claim_state"):
+            # `acquire()` was interrupted before it got the lock, for example by Ctrl-C. The caller may still be in the
+            # lock's queue, so schedule a background call that removes it.
+            session.renewer.orphan(None, functools.partial(use.kept_lease.cancel_use, use))
+        elif not use.claim_state.ended:
+            session.renewer.orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))
+    use.handle = None
