@@ -12,8 +12,8 @@ from holdfast.core import election, hand_over, held_leases, lease_holder
 from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both
 from holdfast.core.locks.kept_lease import KeptLease
+from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.partitions import assignment, loads, preferences
-from holdfast.core.renewal.renewer import Renewer
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
 from simulator.plan import Plan
@@ -81,7 +81,8 @@ BUGS = {
         "lock-uses", "promises: only the outermost", lease_holder.LeaseHolder, "take_out", "all(", "1 or all("
     ),
     "a lease that Ctrl-C orphans is kept": Bug(
-        "lock-uses", "progress", Renewer, "_release_orphan", "if not self.remove(claim_state):", "if True:"
+        "lock-uses", "progress", LeaseBase, "_give_up",
+        "self._session.renewer.release_unused(self._claim_state)", "self._claim_state.handle = None",
     ),
     "a hook hears of two ends": Bug(
         "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
