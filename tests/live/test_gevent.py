@@ -77,7 +77,7 @@ import ctypes, sys
 import holdfast
 
 hf = holdfast.connect(sys.argv[1], renewer="process")
-for _ in range(5):  # the second renewer finds no processor in time now and then, above all while it starts
+for lost in range(5):  # the second renewer finds no processor in time now and then, above all while it starts
     lease = hf.lock("x", ttl_s=4.0).acquire()
     ctypes.PyDLL(None).usleep(5_000_000)
     if lease.state == "HELD":
@@ -86,7 +86,7 @@ for _ in range(5):  # the second renewer finds no processor in time now and then
 else:
     raise SystemExit("it never kept a lease")
 hf.close()
-print("done")
+print(lost)
 """
 
 
@@ -96,5 +96,6 @@ def test_a_second_renewer_keeps_a_lease_while_no_greenlet_runs(url: str) -> None
     pytest.importorskip("gevent")
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", STARVED, url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
-    assert done.stderr == ""
+    assert done.returncode == 0, done.stderr
+    lost = int(done.stdout)
+    assert [line.partition(" (")[0] for line in done.stderr.splitlines()] == ["lost lock:x"] * lost
