@@ -16,6 +16,7 @@ from .backends.redis import Redis, RedisLayout1
 from .backends.sqlite import Sqlite
 from .backends.store_nodes import CacheNodes, ListedNodes, StoreNodes
 from .backends.store_redis import RedisNodes
+from .backends.store_snapshots import SnapshotNodes
 from .constants import CORE
 from .evictor import EVICTIONS
 from .plan import Plan, Ranges, make
@@ -39,6 +40,7 @@ from .workloads.sticky_locks import Sticky
 from .workloads.store_caches import StoreCache
 from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
 from .workloads.store_days import StoreDays, StoreHours
+from .workloads.store_restores import StoreRestores
 from .workloads.stores import Store, StoreList
 
 
@@ -88,6 +90,7 @@ STORES = (
     Kind(StoreList, ListedNodes),
     Kind(StoreCounter, ReliableNodes),
     Kind(StrictCounter, StoreNodes),
+    Kind(StoreRestores, SnapshotNodes),
     Kind(StoreHours, StoreNodes),
     Kind(StoreDays, StoreNodes),
 )

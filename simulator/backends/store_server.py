@@ -91,6 +91,7 @@ class StoreServer:
             self._started_at = self._scheduler.now
         self._starts += 1
         self.node.run_id = markers.SYNCED if self._synced else f"{self.name}{self._starts}"
+        self.node.process = f"{self.name}{self._starts}" if self._synced else ""
 
     def stop(self, *, wipe: bool) -> None:
         """Stop the simulated server, as in a crash.

@@ -130,7 +130,7 @@ class Orders:
         match self.random.randrange(19):
             case 18:
                 beat = NodeBeat(pick((0, 9, 10, 1_800_000_000_000)), pick(("", "one")), pick(("", "run1")))
-                return KeepBeats(origin, {pick(("x", "ü y")): beat})
+                return KeepBeats(origin, {pick(("x", "ü y")): beat}, pick((0, 0, 10)))
             case 0 | 1 | 2 | 3:
                 return WriteRecords(origin, self.some())
             case 4 | 5 | 6:

@@ -11,7 +11,7 @@ from store_access import MemoryAccess, Nodes, drive, put, serving
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.marker import BEHIND, EMPTY, SERVING
-from holdfast.store.data.requests import NodeRequest, ProbeNode, ScanRecords, SumRecords, WriteRecords
+from holdfast.store.data.requests import KeepBeats, NodeRequest, ProbeNode, ScanRecords, SumRecords, WriteRecords
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.node_states import distrust
 from holdfast.store.maintenance.readiness import Readiness
@@ -149,6 +149,21 @@ def test_a_node_that_was_put_back_is_found_out_also_if_its_witnesses_answer_late
     fleet.run(10)
     fleet.nodes.down.clear()
     fleet.run(1)
+    assert fleet.nodes.state("a") == EMPTY
+
+
+def test_a_delayed_beat_does_not_hide_a_snapshot() -> None:
+    fleet = Fleet()
+    put_back = fleet.snapshot("a")
+    fleet.run(3)
+
+    def delay(name: str, request: NodeRequest) -> None:
+        if name == "a" and isinstance(request, KeepBeats):
+            fleet.nodes.before = fleet.meanwhile
+            put_back()
+
+    fleet.nodes.before = delay
+    fleet.run(3)
     assert fleet.nodes.state("a") == EMPTY
 
 

@@ -211,10 +211,12 @@ class ProbeReply(NamedTuple):
 
 
 class KeepBeats(NamedTuple):
-    """A request to store beats, by the name of their node. None replaces a later one. The reply is True."""
+    """A request to store beats, by the name of their node. None replaces a later one."""
 
     origin: RequestOrigin
     beats: Mapping[str, NodeBeat]
+    follows_ms: int = 0
+    """The reply is False if a stored beat is earlier than this. Otherwise a delayed request could hide a snapshot."""
 
 
 class JoinStore(NamedTuple):

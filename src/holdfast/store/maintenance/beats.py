@@ -50,7 +50,9 @@ def keep_beats(map: StoreMap, replies: Mapping[str, ProbeReply], markers: Mappin
     """Store the beats that are due, and then their copies. A node that fails gets its beat at a later call."""
     names = sorted(name for name in markers if not replies[name].refuses)
     due = {name: beat for name in names if (beat := _due_beat(name, replies, markers))} if len(names) > 1 else {}
-    answers = yield from send_all({name: [KeepBeats(map.origin, {name: beat})] for name, beat in due.items()}, WITHIN_S)
+    seen_ms = {name: replies[name].beats.get(name, _NO_BEAT).at_ms for name in due}
+    requests = {name: [KeepBeats(map.origin, {name: beat}, seen_ms[name])] for name, beat in due.items()}
+    answers = yield from send_all(requests, WITHIN_S)
     copies: dict[str, dict[str, NodeBeat]] = {}
     for name, beat in due.items():
         if answers[name] == [True]:

@@ -257,7 +257,10 @@ class StoreNode:
             return marker
         for node, beat in request.beats.items():
             data = self._storage.get(BEATS, node.encode())
-            if data is None or beats.unpack(data).at_ms <= beat.at_ms:
+            stored_ms = 0 if data is None else beats.unpack(data).at_ms
+            if stored_ms < request.follows_ms:
+                return False
+            if stored_ms <= beat.at_ms:
                 self._storage.put(BEATS, node.encode(), beat.pack(), 0)
         return True
 

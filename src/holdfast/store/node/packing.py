@@ -219,7 +219,7 @@ def _parse_probe(reply: Any) -> ProbeReply:
 def _keep_beats(prefix: bytes, request: KeepBeats) -> PackedRequest:
     args = [part for node, beat in request.beats.items() for part in (node.encode(), beat.pack())]
     keys = (prefix + b"node", prefix + b"beats")
-    return _script_call(scripts.KEEP_BEATS, keys, (*_origin(request.origin), *args), bool)
+    return _script_call(scripts.KEEP_BEATS, keys, (*_origin(request.origin), b"%d" % request.follows_ms, *args), bool)
 
 
 def _join(prefix: bytes, request: JoinStore) -> PackedRequest:

@@ -386,13 +386,15 @@ end
 return reply
 """)
 
-# KEYS: the marker, then the beats. ARGV: the store's ID, the epoch, then pairs of a node's name and its beat.
+# KEYS: the marker, then the beats. ARGV: the store's ID, the epoch, follows_ms, then pairs of a name and a beat.
 KEEP_BEATS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
 local function at_ms(beat) return tonumber(string.match(beat or '0', '^%d+')) end
-for i = 3, #ARGV - 1, 2 do
-  if at_ms(call('HGET', KEYS[2], ARGV[i])) <= at_ms(ARGV[i + 1]) then call('HSET', KEYS[2], ARGV[i], ARGV[i + 1]) end
+for i = 4, #ARGV - 1, 2 do
+  local stored = at_ms(call('HGET', KEYS[2], ARGV[i]))
+  if stored < tonumber(ARGV[3]) then return 0 end
+  if stored <= at_ms(ARGV[i + 1]) then call('HSET', KEYS[2], ARGV[i], ARGV[i + 1]) end
 end
 return 1
 """)
