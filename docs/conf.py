@@ -21,7 +21,7 @@ PARTS = {
         *("docs/connecting", "docs/redis", "docs/postgres", "docs/etcd-zookeeper", "docs/sqlite"),
         *("docs/stores", "docs/doctor", "docs/least-privilege", "docs/observing", "docs/store-servers"),
     ],
-    "Code": ["docs/integrations/*", "docs/errors", "docs/testing", "docs/migrating"],
+    "Code": ["docs/integrations/*", "docs/hosts", "docs/errors", "docs/testing", "docs/migrating"],
     "Reference": ["docs/reference/*"],
     "Measured": ["docs/measured/*"],
     "中文": ["README.zh", "docs/zh/*"],

@@ -1,0 +1,5 @@
+"""A configuration file for gunicorn."""
+
+from gevent import monkey
+
+monkey.patch_all()

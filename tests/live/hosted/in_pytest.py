@@ -1,0 +1,7 @@
+import job
+import spool
+
+
+def test_jobs():
+    for arguments in spool.jobs():
+        job.run(**arguments)
