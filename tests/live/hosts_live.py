@@ -31,7 +31,7 @@ class Host:
     """A program that runs jobs. In ``command``, PORT stands for a free port, and BROKER for the URL of a Redis."""
 
     replaces_workers = True
-    """Whether the host goes on after one of its workers was killed."""
+    """Whether a worker that was killed is replaced by one that takes jobs."""
 
     def __init__(self, command: str, *, needs: str = "") -> None:
         self._command, self._needs = command, needs.split()
@@ -111,6 +111,8 @@ class Host:
 
 class Script(Host):
     """A program that takes its jobs from files, and ends by itself."""
+
+    replaces_workers = False
 
     def _ask_to_stop(self) -> None:
         (self.folder / "stop").touch()

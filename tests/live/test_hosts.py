@@ -30,7 +30,6 @@ KEPT_S = 9.0
 """The lease that the application takes at import."""
 
 UWSGI = "uwsgi --master --processes 3 --die-on-term --need-app --enable-threads --http-socket 127.0.0.1:PORT"
-UWSGI += " --worker-reload-mercy 20"  # a worker that is still loading misses the signal to stop
 GUNICORN = "gunicorn --bind 127.0.0.1:PORT"
 UVICORN = "uvicorn --host 127.0.0.1 --port PORT"
 WSGI, ASGI = "in_wsgi:application", "in_asgi:application"
@@ -42,7 +41,9 @@ RQ = Rq("rq.cli worker-pool --url BROKER --num-workers 3 --worker-class in_rq.Wo
 HOSTS = {
     "uWSGI, preforked": Server(f"{UWSGI} --module {WSGI} --env KEEP_NOTHING=1"),
     "uWSGI, py-call-uwsgi-fork-hooks": Server(f"{UWSGI} --module {WSGI} --py-call-uwsgi-fork-hooks"),
-    "uWSGI, lazy-apps": Server(f"{UWSGI} --module {WSGI} --lazy-apps --processes 2 --threads 3"),
+    "uWSGI, lazy-apps": Server(
+        f"{UWSGI} --module {WSGI} --lazy-apps --processes 2 --threads 3 --worker-reload-mercy 20"
+    ),
     "gunicorn, sync": Server(f"{GUNICORN} --workers 3 --preload {WSGI}", needs="gunicorn"),
     "gunicorn, gthread": Server(f"{GUNICORN} --workers 2 --threads 3 --preload {WSGI}", needs="gunicorn"),
     "gunicorn, gevent": Server(f"{GUNICORN} --workers 2 -k gevent {WSGI}", needs="gunicorn gevent"),
@@ -67,7 +68,8 @@ HOSTS = {
         for method in ("fork", "spawn", "forkserver")
     },
     "pytest-xdist, workers": Script(
-        f"pytest -c {os.devnull} --rootdir . --noconftest -p no:cacheprovider -n 3 --dist each --pyargs in_pytest",
+        f"pytest -c {os.devnull} --rootdir . --noconftest -p no:cacheprovider "
+        "-n 3 --dist each --max-worker-restart 0 --pyargs in_pytest",
         needs="xdist",
     ),
 }
@@ -152,9 +154,13 @@ def test_jobs_take_turns_and_a_lock_lasts_as_long_as_its_process(name: str, star
     with holdfast.connect(redis_url) as hf, hf.lock("killed", timeout_s=60) as lease:
         assert lease.token > killed["token"]
 
+    if "lazy-apps" in name:  # a worker that is still loading would miss the signal to stop
+        eventually(lambda: len(host.notes("keep")) == 3)
     host.stop()
     # uWSGI's master runs no exit handlers.
     expiring = {killed["pid"], host.master.pid if name.startswith("uWSGI") else 0}
+    if "forkserver" in name:  # its children release nothing of a client that they first used at import
+        expiring |= importers - {host.master.pid}
     assert [pid for pid in importers - expiring if view.claims(f"kept:{pid}")] == []
 
 

@@ -4,7 +4,15 @@ import sys
 import job
 import spool
 
+
+def work():
+    for arguments in spool.jobs():
+        job.run(**arguments)
+
+
 if __name__ == "__main__":
-    with multiprocessing.get_context(sys.argv[1]).Pool(3) as pool:
-        for arguments in spool.jobs():
-            pool.apply_async(job.run, kwds=arguments)
+    children = [multiprocessing.get_context(sys.argv[1]).Process(target=work) for _ in range(3)]
+    for child in children:
+        child.start()
+    for child in children:
+        child.join()
