@@ -12,6 +12,7 @@ from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
 from django_live import clients
+from unit.test_exceptions_from_outside import TimeLimit, slow_operand
 
 import holdfast
 from holdfast.integrations.django import lock_until_commit
@@ -182,4 +183,26 @@ def test_a_view_with_atomic_requests_is_locked_until_the_commit(taken: Any, monk
         assert seen == [["invoice:1"], ["invoice:2"]]
         assert Client(raise_request_exception=False).get("/charge/1?fail=1").status_code == 500
     assert len(seen) == 2
+    assert taken() == []
+
+
+def test_a_transaction_enters_its_lock_again_after_the_function_that_took_it_has_returned(taken: Any) -> None:
+    lock = lock_until_commit("invoice:1", timeout_s=0)
+
+    def charge() -> None:
+        with lock:
+            pass
+
+    for first in (charge, lock(lambda: None)):
+        with transaction.atomic():
+            first()
+            with lock:
+                assert taken() == ["invoice:1"]
+        assert taken() == []
+
+
+def test_a_time_limit_at_the_end_of_the_block_frees_the_lock_with_the_rollback(taken: Any) -> None:
+    slow = slow_operand()
+    with pytest.raises(TimeLimit), transaction.atomic(), lock_until_commit("invoice:1"):
+        _ = -slow
     assert taken() == []

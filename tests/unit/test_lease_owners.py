@@ -139,7 +139,7 @@ def test_a_generator_keeps_its_lock_in_whichever_thread_resumes_it(
                 assert inner is lease
             assert lease.is_held
             with pytest.raises(Misuse, match="wait for itself"):
-                hf.lock("x").acquire(timeout_s=0)
+                hf.lock("x").acquire(timeout_s=5)
 
     running = steps()
     next(running)

@@ -9,7 +9,7 @@ import pytest
 from apis import Api, go, held
 
 import holdfast
-from holdfast import Misuse
+from holdfast import AcquireTimeout, Misuse
 
 
 @pytest.fixture(params=["sync", "aio"])
@@ -56,6 +56,8 @@ def test_an_acquire_that_would_wait_for_its_own_thread_or_task_says_so_at_once(
                     pass
             with pytest.raises(Misuse, match=way_out):
                 await go(inner(hf).acquire(timeout_s=5))
+            with pytest.raises(AcquireTimeout):
+                await go(inner(hf).acquire(timeout_s=0))
             assert await go(inner(hf).try_acquire()) is None
             assert lease.is_held
         assert hf.clock.now() == began

@@ -84,13 +84,14 @@ def test_a_cell_that_is_being_written_is_refused_to_a_handler() -> None:
         errors: list[Misuse] = []
 
         def handle() -> None:
-            with pytest.raises(Misuse, match="interrupted another call") as caught:
-                cell.put(b"inner")
-            errors.append(caught.value)
+            if cell._lock._lock._is_owned():
+                with pytest.raises(Misuse, match="interrupted another call") as caught:
+                    cell.put(b"inner")
+                errors.append(caught.value)
 
         number = 0
         while not errors:
-            with HandlerAtLine(number, handle if number > 5 else lambda: None):
+            with HandlerAtLine(number, handle):
                 cell.put(b"outer")
             number += 6
         assert cell.value == b"outer"

@@ -47,6 +47,13 @@ class Acquisition:
         if self.lease._claim_state.ended:
             self.holder.forget(self)
 
+    def outlast_block(self) -> None:
+        """Give the lock to the running work if it stays held after its block, as until a transaction's end."""
+        if self.is_open:
+            origin = Origin([])
+            origin.mark(self.holder.in_pool)
+            self.origin = origin
+
     def unlist(self) -> None:
         """Take this out of the acquisitions of generators. The caller holds the mutex."""
         listed_in, self.listed_in = self.listed_in, None

@@ -100,6 +100,8 @@ class WithStatement:
         self.watch = None
         if self.acquisition is None:
             self._close()
+        elif self.acquisition.owed is None:
+            self.acquisition.outlast_block()
 
     def _close(self) -> None:
         if opening.get(self.frame_id) is self:
@@ -116,7 +118,9 @@ class WithStatement:
                 log.debug("at the end of a `with` block that failed: %s", error)
             except BaseException:
                 continue
-            return
+            break
+        if self.acquisition is not None:
+            self.acquisition.outlast_block()
 
 
 class SureExit:

@@ -97,6 +97,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
+    if not in_block and timeout_s == 0:
+        return spec.strategy  # like `try_acquire`, this only asks whether the lock is free
     # Outside a `with` statement, the caller may wait for a lease that expires, for example with renewal turned off.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy

@@ -22,6 +22,7 @@ from ...errors import HoldfastError
 from ...messages import get_logger
 from ...sync import Lease
 from ...sync.lock import Lock
+from ...sync.threads import sure_exit
 
 if TYPE_CHECKING:
     from ...sync.lock import SkippingLock
@@ -88,6 +89,7 @@ class LockUntilCommit(Lock):
                 # distributed lock is released before they run.
                 _Commit.of(connection).ends.add(end)
 
+    @sure_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
