@@ -10,7 +10,7 @@ import weakref
 from functools import partial
 from typing import Any
 
-from ... import descriptors, exits, forks, pickling
+from ... import exits, forks, pickling
 from ...errors import Misuse
 from ...runtimes.threads import drive, refuse_subinterpreter
 from ...sync.client import Client
@@ -38,7 +38,6 @@ class StoreBase(pickling.OneInProcess):
     def _running(self) -> RunningStore | None:
         """What this process has opened. It is never the parent's, whose writer id a child must not use."""
         forks.check()
-        descriptors.check()
         return self._opened
 
     def _open(self) -> RunningStore:

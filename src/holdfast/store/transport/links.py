@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ... import descriptors
 from ...clock import monotonic
 from ...engines.common.connection_pool import ConnectionPool
 from ...engines.common.operations import run
@@ -194,6 +195,7 @@ class StoreLink:
         ``until`` is the deadline, on the monotonic clock. Raise `Unavailable` if the pool has
         no free connections by then.
         """
+        descriptors.check()
         pool = self._pool
         connections = pool.take(until - monotonic())
         connections.until = until
@@ -214,9 +216,11 @@ class StoreLink:
         A write returns as soon as a quorum has answered, so slower servers reply afterwards. Such a reply may show that
         a server refused the write.
         """
+        descriptors.check()
         self._pool.check_idle()
 
     def close(self) -> None:
+        descriptors.check()
         self._pool.close()
         self._servers.close()
 
