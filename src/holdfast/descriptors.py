@@ -34,23 +34,29 @@ def _new_spare() -> tuple[int, tuple[int, int] | None]:
 
 _spare = _new_spare()
 _mutex = threading.RLock()
+_letting_go = False
 _owners: dict[int, tuple[weakref.ref[Any], Callable[[Any], object]]] = {}
 
 
 def check() -> None:
     """Have the owners of descriptors let go of them, if they have been closed. This costs a system call."""
-    global _spare  # noqa: PLW0603
+    global _spare, _letting_go  # noqa: PLW0603
     spare = _spare
     if _identity(spare[0]) == spare[1]:
         return
     with _mutex:
-        if spare is _spare:
+        if spare is not _spare or _letting_go:
+            return
+        try:
+            _letting_go = True
             owners = [(reference(), let_go) for reference, let_go in list(_owners.values())]
             _owners.clear()
             for owner, let_go in reversed(owners):
                 if owner is not None:
                     let_go(owner)
             _spare = _new_spare()
+        finally:
+            _letting_go = False
 
 
 def watch(owner: T, let_go: Callable[[T], object]) -> None:
@@ -82,8 +88,8 @@ def leak(owner: object) -> None:
 
 
 def _after_fork() -> None:
-    global _mutex  # noqa: PLW0603
-    _mutex = threading.RLock()
+    global _mutex, _letting_go
+    _mutex, _letting_go = threading.RLock(), False
     check()  # before the other parts of holdfast close what they inherited
 
 

@@ -113,6 +113,7 @@ class EtcdConnection:
 
     def close(self) -> None:
         self.closed = True
+        descriptors.check()
         self.sock.close()
 
 

@@ -379,6 +379,7 @@ class PostgresConnection:
 
     def close(self) -> None:
         self.closed = True
+        descriptors.check()
         if getattr(self, "pg", None) is not None and not self._is_leaked:
             self.pg.finish()
 

@@ -123,6 +123,7 @@ class RedisConnection:
 
     def close(self) -> None:
         self.closed = True
+        descriptors.check()
         self.sock.close()
 
 

@@ -380,6 +380,7 @@ class NodeConnections(Generic[K]):
             if not isinstance(outcome, HoldfastError):
                 outcome.close()
         self.abandon()
+        descriptors.check()
         self._selector.close()
 
     def abandon(self) -> None:
