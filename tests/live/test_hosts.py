@@ -187,7 +187,8 @@ def test_a_time_limit_ends_a_holder_and_a_waiter_and_frees_the_lock(name: str, s
 def test_a_celery_process_that_is_replaced_gives_back_what_it_kept(start: Start) -> None:
     host = Celery(f"{CELERY} --max-tasks-per-child 1", needs="celery")
     view = start(host)
-    host.finish(host.send("sticky", task="keep"))
+    kept = host.wait_for("end", host.send("sticky", task="keep"))
+    host.finish(kept["job"], f"goodbye-{kept['pid']}")  # the application's handler for the end can still use locks
     eventually(lambda: not view.claims("sticky"))
     take_turns(host, view, 600.0, 0.0)
     pids = [note["pid"] for note in host.notes("enter")]

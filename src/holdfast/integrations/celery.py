@@ -205,3 +205,10 @@ def _release_all(**_: object) -> None:
     The atexit handlers, which do this elsewhere, do not run in Celery's prefork workers.
     """
     exits.clean_up()
+
+
+@_signals.worker_process_init.connect(weak=False)  # type: ignore[untyped-decorator]
+def _release_last(**_: object) -> None:
+    """Move `_release_all` behind the application's handlers for the end of a process, which may need locks."""
+    _signals.worker_process_shutdown.disconnect(_release_all)
+    _signals.worker_process_shutdown.connect(_release_all, weak=False)

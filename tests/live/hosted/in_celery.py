@@ -1,7 +1,7 @@
 import os
 
 import job
-from celery import Celery
+from celery import Celery, signals
 
 from holdfast.integrations.celery import current_lease, locked
 
@@ -18,4 +18,10 @@ def run(name, lock, ttl_s):
 @app.task(name="keep")
 def keep(name, lock, ttl_s):
     with job.noting_the_end(name), job.hf.lock(lock, ttl_s=ttl_s, sticky=True):
+        pass
+
+
+@signals.worker_process_shutdown.connect
+def say_goodbye(**_):
+    with job.noting_the_end(f"goodbye-{os.getpid()}"), job.hf.lock("goodbye"):
         pass
