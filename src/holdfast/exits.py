@@ -14,6 +14,8 @@ from . import forks
 has_begun = False
 """Whether the clean-up has begun."""
 
+has_ended = False
+
 _steps: list[Callable[[], object]] = []
 _watches_child = False
 
@@ -37,12 +39,13 @@ def at_end(step: Callable[[], object], *, last: bool = False) -> None:
 
 def clean_up() -> None:
     """Call the steps of `at_end`."""
-    global has_begun  # noqa: PLW0603
+    global has_begun, has_ended  # noqa: PLW0603
     forks.check()
     has_begun = True
     for step in _steps:
         with contextlib.suppress(Exception):
             step()
+    has_ended = True
 
 
 class _AfterAtexit:
@@ -68,7 +71,12 @@ def watch_child() -> None:
     """Clean up also if this process is a forked child of `multiprocessing`, which runs no `atexit` functions."""
     global _watches_child  # noqa: PLW0603
     package, util = sys.modules.get("multiprocessing"), sys.modules.get("multiprocessing.util")
-    if _watches_child or package is None or util is None or package.parent_process() is None:
+    if _watches_child or package is None or util is None:
+        return
+    if package.parent_process() is None:
+        if getattr(package.current_process(), "_inheriting", False):
+            # A new child imports the main module first, and then discards its finalizers.
+            util.register_after_fork(watch_child, lambda again: again())  # pyright: ignore[reportUnknownLambdaType]
         return
     _watches_child = True
     if package.get_start_method(allow_none=True) != "spawn":

@@ -157,10 +157,9 @@ def test_jobs_take_turns_and_a_lock_lasts_as_long_as_its_process(name: str, star
     if "lazy-apps" in name:  # a worker that is still loading would miss the signal to stop
         eventually(lambda: len(host.notes("keep")) == 3)
     host.stop()
+    assert "holdfast-renewer" not in host.log()  # as in a traceback
     # uWSGI's master runs no exit handlers.
     expiring = {killed["pid"], host.master.pid if name.startswith("uWSGI") else 0}
-    if "forkserver" in name:  # its children release nothing of a client that they first used at import
-        expiring |= importers - {host.master.pid}
     assert [pid for pid in importers - expiring if view.claims(f"kept:{pid}")] == []
 
 

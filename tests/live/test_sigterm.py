@@ -319,3 +319,18 @@ ready()
     with run(program, redis_url) as process:
         assert process.wait(60) == 0
     assert observer(redis_url).claims("x") == ()
+
+
+def test_a_process_that_is_ended_while_it_releases_finishes_that_first(
+    redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    """`Pool.terminate` tells its workers to end, and sends SIGTERM right after that."""
+    program = f"""
+import signal, holdfast
+hf = holdfast.connect({redis_url!r})
+lease = hf.lock("x", ttl_s=600).acquire()
+leave = hf.session.engine.leave
+type(hf.session.engine).leave = staticmethod(lambda *given: signal.raise_signal(signal.SIGTERM) or leave(*given))
+"""
+    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=60).returncode == -signal.SIGTERM
+    assert observer(redis_url).claims("x") == ()

@@ -81,3 +81,10 @@ def test_a_limit_ends_an_acquire_that_is_connecting(
         with pytest.raises(Limit):
             hf.lock("x").acquire()
         hf.lock("x").acquire(timeout_s=60).release()
+
+
+def test_a_limit_ends_an_acquire_that_is_calling_a_hook(strike: Callable[..., None], sqlite_url: str) -> None:
+    with holdfast.connect(sqlite_url, hooks=[strike]) as hf:
+        with pytest.raises(Limit):
+            hf.lock("x").acquire()
+        hf.lock("x").acquire(timeout_s=60).release()

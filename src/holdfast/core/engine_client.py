@@ -10,6 +10,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 from .. import forks, model
 from ..contract import Engine, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
+from ..interruptions import raise_interruption
 from ..model import NEVER_S, Signal, Turnstile
 from ..runtime import Mailbox, Runtime
 from .renewal.pacer import Pacer
@@ -129,6 +130,7 @@ class EngineClient:
         while True:
             if tracker is not None and isinstance(error, OutcomeUnknown):
                 tracker.unknown = True
+            raise_interruption(error)
             self.refuse_closed()
             now = self.runtime.now()
             if now >= give_up_at:

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ..interruptions import raise_interruption
 from ..messages import get_logger
 from ..model import Claim, Turnstile
 
@@ -169,7 +170,8 @@ class LeaseLife:
         for hook in self._hooks:
             try:
                 hook(event)
-            except Exception:
+            except Exception as error:
+                raise_interruption(error)
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:

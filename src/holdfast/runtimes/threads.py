@@ -6,6 +6,7 @@ simply block the thread and never suspend. So `drive` can run such a coroutine t
 
 from __future__ import annotations
 
+import contextlib
 import queue
 import sys
 import threading
@@ -159,6 +160,11 @@ class _Background(threading.Thread):
     An application thread that is waiting for a lock may be used to read the server's notifications for all threads.
     Threads of this class are never used for that.
     """
+
+    def _delete(self) -> None:
+        # Under gevent this is a greenlet. It survives a fork, but `threading` has forgotten it when it ends.
+        with contextlib.suppress(KeyError):
+            super()._delete()  # type: ignore[misc]
 
 
 class ThreadRuntime:

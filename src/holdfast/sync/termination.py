@@ -19,7 +19,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from .. import forks
+from .. import exits, forks
 from ..contract import Capabilities
 from . import last_release
 
@@ -41,6 +41,9 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
             return
         signal.signal(signum, signal.SIG_DFL)  # a second SIGTERM ends the process at once
+        if exits.has_begun and not exits.has_ended:  # the interrupted code is releasing already
+            exits.at_end(lambda: signal.raise_signal(signum), last=True)
+            return
         try:
             last_release.tell_holders()
             last_release.release_all()
