@@ -250,6 +250,7 @@ class ClaimRegistry(ABC):
 
     def release_unused(self, claim_state: ClaimState) -> None:
         """Release a lease that no thread or task is using. The request to the server is sent in the background."""
+        now = self.runtime.now()  # before the claim is removed, so that an interrupt here loses nothing
         if self.remove(claim_state):
             self.end(claim_state, "released")
-            self.release_later(claim_state, self.runtime.now())
+            self.release_later(claim_state, now)
