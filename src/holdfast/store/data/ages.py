@@ -8,6 +8,7 @@ another one was. Clocks differ, so that is only a suspicion. A probe of all node
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 from statistics import median_low
 from typing import NamedTuple
 
@@ -51,6 +52,10 @@ def away_too_long(name: str) -> Unavailable:
         f"node {name} was out of touch for too long, so its data is too old to use; a repair refills it when the "
         "other nodes answer"
     )
+
+
+def _all_answered(count: int, answers: Answers) -> bool:
+    return len(answers) >= count
 
 
 class _Verdict(NamedTuple):
@@ -105,7 +110,7 @@ class NodeAges:
         outdated = self._judged()
         if outdated is None:
             probes = dict.fromkeys(map.servers, (ProbeNode(map.origin, settings=False),))
-            answers: Answers = yield Round(probes, lambda answers: len(answers) >= len(probes), within_s)
+            answers: Answers = yield Round(probes, partial(_all_answered, len(probes)), within_s)
             replies = {name: answer[0] for name, answer in answers.items() if not isinstance(answer, Exception)}
             # A suspect that has been emptied or refilled meanwhile gave its answer before that.
             outdated = self.learn(map, replies) | (suspects - self.lagging)
