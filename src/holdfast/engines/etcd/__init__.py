@@ -1,1 +1,1 @@
-"""The etcd engine for locks. It talks to etcd over gRPC, and stores each lock request as a key with an etcd lease."""
+"""The etcd engine, which speaks gRPC and stores each claim as a key with an etcd lease."""

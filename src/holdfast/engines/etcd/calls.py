@@ -19,9 +19,7 @@ from .members import ClusterMembers, MemberAttempts
 from .requests import EtcdRequest
 
 MAX_CONNECTIONS = 64
-"""The maximum number of pooled etcd connections per process. If all are in use, a thread waits for a free one. Lease
-renewals do not wait, but open an extra connection.
-"""
+"""The limit of the pool. If all connections are in use, a thread waits for one, but a renewal opens an extra one."""
 
 MEMBER_ERRORS = (Unavailable, Unsupported)
 """Errors of one member, after which another one is tried."""
@@ -35,9 +33,8 @@ class EtcdCalls:
         self.pool: ConnectionPool[EtcdConnection] = ConnectionPool(
             MAX_CONNECTIONS, lambda timeout_s: EtcdConnection(members, timeout_s), f"etcd at {members.target.where}"
         )
-        # Whenever the client fails over to another etcd server, close the idle connections to the old one.
         members.on_switch = self.pool.discard_idle
-        # The lock must be reentrant, because a signal handler may call etcd while its own thread holds the lock.
+        # Reentrant, because a signal handler may call etcd while its own thread holds this lock.
         self._handshake = threading.RLock()
 
     def exchange(self, requests: Sequence[EtcdRequest], until: float, *, waits: bool = True) -> list[Any]:
@@ -64,10 +61,8 @@ class EtcdCalls:
             return [error] * len(requests)
 
     def _connect(self, attempts: MemberAttempts, waits: bool) -> EtcdConnection:
-        """Return a connection to a working server of the etcd cluster, logging in if needed.
-
-        ``attempts`` holds the deadline and decides when to give up. If all pooled connections are in use, wait for one
-        if ``waits`` is true, and otherwise open an extra one.
+        """Return a connection that is logged in. If the pool is exhausted, wait if ``waits``, or else open an extra
+        one.
         """
         members = self.members
         while True:
@@ -88,8 +83,7 @@ class EtcdCalls:
 
     @hide_variables
     def _shake_hands(self, connection: EtcdConnection, attempts: MemberAttempts) -> None:
-        """Log in, and check that the server's version is supported."""
-        # Only one thread logs in at a time, and all threads share this login.
+        # All threads share one login.
         members, name = self.members, self.members.names[connection.member]
         if not self._handshake.acquire(timeout=attempts.share_s(_now())):
             raise Unavailable(f"etcd at {name} did not answer a login in time")
@@ -142,7 +136,6 @@ class AsyncEtcdCalls:
             return [error] * len(requests)
 
     async def connect(self, attempts: MemberAttempts) -> SharedEtcdConnection:
-        """Return the open connection to the cluster. Open a new one and log in if needed."""
         connection = self._connection
         if connection is not None and not connection.closed and connection.member == self.members.current:
             if self.members.handshake(connection.member) is not None:
@@ -179,8 +172,7 @@ class AsyncEtcdCalls:
 
     @hide_variables
     async def _shake_hands(self, connection: SharedEtcdConnection, timeout_s: float) -> None:
-        """Log in, and check that the server's version is supported."""
-        # Only one task logs in at a time, and all tasks share this login.
+        # All tasks share one login.
         members = self.members
         try:
             async with asyncio.timeout(timeout_s):
@@ -203,7 +195,7 @@ class AsyncEtcdCalls:
             await self._connection.lost
 
     def abandon(self) -> None:
-        """In a forked child process, drop the connection inherited from the parent. The parent can still use it."""
+        """Drop the connection that a forked child process inherited. The parent process can still use it."""
         if self._connection is not None:
             self._connection.abandon()
 

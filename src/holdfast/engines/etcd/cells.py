@@ -1,11 +1,10 @@
-"""Reads and writes "cells" in etcd. A cell is a stored value that only a lock's holder may write.
+"""Cells in etcd.
 
-A cell can also have extra key-value entries. Its etcd keys start with the namespace's prefix and ``k/CELL/``, where
-CELL is its name. They end in:
+The keys of a cell start with the namespace's prefix and ``k/CELL/``, and end in:
 
-    f        the header: format number, writer's fencing token, version, and the id and result of the last write
-    v        the value, if there is one
-    e/KEY    the extra entry called KEY
+- ``f``: the header, with the layout, the fence, the version, and the id and result of the last put
+- ``v``: the value, if there is one
+- ``e/KEY``: an entry
 
 Every write replaces the header, and succeeds only if the header is unchanged since it was read.
 """
@@ -42,20 +41,12 @@ KEY_BYTES_AT_ONCE = 1_000_000
 
 
 class CellOperations:
-    """Reads and writes cells (stored values) in etcd."""
-
-    # Most methods are generators: they yield requests to etcd, and are sent the replies.
+    """The operations on cells."""
 
     def __init__(self, state: LinkState) -> None:
         self.state = state
 
     def open(self, cell: str, fence: Fence) -> Operation[CellReply]:
-        """Make the caller the only permitted writer of the stored value named ``cell``, and return a reply that
-        contains the current value.
-
-        The cell is created if it is missing. ``fence`` carries the fencing token of the caller's lease. From now on,
-        writes by clients that opened the cell earlier are refused.
-        """
         base = self._base(cell)
         for _ in range(TRIES):
             responses, _ = yield from _read([_get(base + b"f"), _get(base + b"v")])
@@ -68,14 +59,6 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to the stored record named ``cell``, by compare-and-swap.
-
-        The write is refused unless the fencing token in ``fence`` and the ``version`` both match the stored ones. A
-        retry with the same ``op_id`` is not executed again.
-
-        ``value`` replaces the record's main value, unless it is None. ``changes`` sets or deletes keys in a dictionary
-        that is stored with the value.
-        """
         base = self._base(cell)
         asked = cell_change.keys_to_look_up(changes)
         reads = [_get(base + b"f"), *(_get(_entry(base, key), keys_only=True) for key in asked)]
@@ -93,10 +76,6 @@ class CellOperations:
         raise _changed_too_often(cell)
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
-        """Read ``cell``, a stored record that consists of a main value and extra key-value entries.
-
-        ``keys`` selects the entries to read; None means all. The main value is read only if ``with_value`` is true.
-        """
         base = self._base(cell)
         paths = (_entry(base, key) for key in dict.fromkeys(keys or ()))
         batches = by_size(paths, len, ENTRIES_AT_ONCE, KEY_BYTES_AT_ONCE) or [[]]
@@ -116,7 +95,6 @@ class CellOperations:
         return cell_change.read(head, entries, None, with_value)
 
     def drop(self, cell: str) -> Operation[bool]:
-        """Delete everything that etcd stores for the value named ``cell``. Return whether it existed."""
         (reply,) = yield [txn([], [delete(under(self._base(cell)))])]
         return bool(checked(reply).responses[0].keys)
 
@@ -137,9 +115,7 @@ def _set(key: bytes, value: bytes | None) -> bytes:
 
 
 def _grouped(operations: list[bytes]) -> list[bytes]:
-    """Split a long list of operations into nested transactions, because etcd limits the number of
-    operations per transaction.
-    """
+    """Nest a long list of operations, because etcd limits the operations per transaction."""
     if len(operations) <= GROUP:
         return operations
     return [nested(operations[at : at + GROUP]) for at in range(0, len(operations), GROUP)]
@@ -155,12 +131,7 @@ def _read(operations: list[bytes]) -> Operation[tuple[list[RangeResponse], int]]
 
 
 def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[KeyValue]]:
-    """Finish an etcd read that was cut off after the key-value pair ``last``. Return the remaining
-    pairs, fetched page by page.
-
-    The pairs belong to one stored record, whose etcd keys start with ``base``. ``revision`` is the etcd
-    revision at which to read.
-    """
+    """Read the entries after ``last`` at ``revision``, page by page."""
     found: list[KeyValue] = []
     end = after(base + b"e/")
     while True:

@@ -1,7 +1,7 @@
-"""Asks etcd whether this client's lock requests are granted, still waiting or gone.
+"""Asks etcd for the status of this client's claims.
 
-This is needed when etcd's watch events leave the answer open, for example after a broken connection. All requests that
-are in doubt are checked together in batches, so even thousands of them need few calls to etcd.
+This is needed when watch events leave it open, for example after a broken connection. The claims are checked in
+batches, so that even thousands need few calls.
 """
 
 from __future__ import annotations
@@ -44,26 +44,18 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """The serialized etcd request for reading the key ``self.key``."""
         return get(KeyRange(self.key), keys_only=not self.value)
 
     def is_met(self, kvs: Sequence[KeyValue]) -> bool:
-        """Return whether this condition holds: its etcd key exists, and has the expected value or creation revision.
-        ``kvs`` is the result of reading that key.
-        """
         return bool(kvs) and (kvs[0].value == self.value if self.value else kvs[0].created == self.created)
 
 
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return the conditions to check in etcd after a client ahead of us has left a lock's ``queue``. If all are true,
-    we now hold the lock. An empty list means that only reading the whole queue can tell.
+    """Return the conditions that prove ``own`` admitted after the key ``blocker`` was deleted.
 
-    - ``own``: our lock request, as tracked in this process.
-    - ``queued``: the same request, as listed in ``queue``.
-    - ``blocker``: the etcd key of the client that left.
-    - ``is_last_blocker``: whether we were waiting for that client alone.
+    The list is empty if only the whole queue can tell. ``queued`` is ``own`` as listed in ``queue``.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -75,39 +67,26 @@ def admission_conditions(
 
 
 def waiting_conditions(own: OwnClaim, blockers: Sequence[QueuedClaim]) -> list[KeyCondition]:
-    """Return a list of conditions on etcd keys. If all are met, this client is still waiting for a lock.
-
-    ``own`` is the client's entry in the lock's queue. ``blockers`` are the entries ahead of it that it waits for.
-    """
+    """Return the conditions that prove that ``own`` still waits."""
     conditions = [KeyCondition(own.key, own.token), *(KeyCondition(one.key, one.token) for one in blockers)]
-    # Each condition takes one read, and an etcd transaction allows only so many. If there are too many, return an empty
-    # list, which tells the caller to read the lock's whole queue instead.
+    # Each condition takes one read of a transaction. With no conditions, the caller reads the whole queue.
     return conditions if len(conditions) <= MAX_READS else []
 
 
 class ClaimCheck(NamedTuple):
-    """The etcd reads needed to find out whether a client holds a lock, is still waiting for it, or
-    has dropped out of its queue.
-    """
+    """The reads that tell the status of a claim."""
 
-    # This client's request for the lock. We want to know whether it has been granted.
     own: OwnClaim
-    # A shortcut that avoids reading the lock's whole queue: conditions on a few etcd keys, such as "this key still
-    # exists". Empty if there is no shortcut.
+    # A shortcut that avoids reading the whole queue, or empty if there is none.
     conditions: Sequence[KeyCondition]
-    # What the `conditions` prove if all are true: either that the client holds the lock, or that it is still waiting.
+    # What the conditions prove if all are met.
     state: State
-    # The serialized etcd reads to send. They fetch the keys named in `conditions`, or the lock's queue
-    # if there are no conditions.
+    # The reads of the conditions' keys, or else of the queue.
     operations: list[bytes]
 
 
 def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
-    """Prepare the etcd reads that show whether a lock request is granted or still waiting. ``own`` is this
-    client's record of the request.
-
-    Where possible, only a few keys are read. Pass ``whole_queue=True`` to always read the lock's queue.
-    """
+    """Return the check for ``own``. It reads only a few keys where possible, unless ``whole_queue`` is true."""
     admitted_if, own.admitted_if = own.admitted_if, ()
     is_holder = own.keys.base in own.watches
     conditions = () if whole_queue or is_holder else admitted_if or own.waits_if
@@ -120,11 +99,10 @@ def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
 
 
 class ClaimChecks:
-    """A background checker that asks etcd whether this client's lock requests are granted, still waiting, or gone."""
+    """A background checker of this client's claims.
 
-    # `on_result(request, answer)` is called for each lock request that was checked. `answer` is the request's
-    # `State` if that is already clear. Otherwise `answer` is the lock's whole queue, and the callback must
-    # work out the state itself.
+    ``on_result`` gets each claim with its `State` if that is clear, and otherwise with its queue.
+    """
 
     def __init__(
         self,
@@ -138,14 +116,12 @@ class ClaimChecks:
         self._loop = loop
         self._on_result = on_result
         self._due: list[OwnClaim] = []
-        # These lock requests are waiting for a check of their status in etcd, or are being checked now.
         self._pending: set[OwnClaim] = set()
-        self._repeat: set[OwnClaim] = set()  # lock requests that changed while being checked, and need another check
+        self._repeat: set[OwnClaim] = set()  # claims that changed while being checked
         self._tasks: set[asyncio.Task[None]] = set()
         self._limit = asyncio.Semaphore(MAX_REQUESTS)
 
     def check(self, own: OwnClaim) -> None:
-        """Ask etcd in the background whether this client's lock request ``own`` has been granted."""
         if own in self._pending:
             self._repeat.add(own)
         elif self._state.has(own):
@@ -162,9 +138,7 @@ class ClaimChecks:
             task.add_done_callback(self._tasks.discard)
 
     async def _check(self, claims: list[OwnClaim]) -> None:
-        """Ask etcd whether each of these lock requests is granted, still waiting or gone, and
-        retry until all are known.
-        """
+        """Check the claims, and retry until the status of each is known."""
         pause_s, inconclusive = 0.02, set[OwnClaim]()
         while claims := list(self._remaining(claims)):
             batch = next(_batches(claims))
@@ -199,8 +173,7 @@ class ClaimChecks:
             try:
                 self._on_result(check.own, queue_of(responses, check.own.keys, reply))
             except HoldfastError as error:
-                # Only log this error. The application will still see it, because the next renewal of
-                # the lease raises it again.
+                # The application still sees this error, because the next renewal raises it again.
                 log.debug(
                     "cannot read the queue of %s from etcd to check this client's place in it: %s",
                     check.own.keys.turnstile.address,

@@ -118,9 +118,10 @@ class EtcdConnection:
 
 
 class SharedEtcdConnection(asyncio.Protocol):
-    """A connection to one etcd server, shared by all tasks of an event loop."""
+    """A connection to one etcd server, shared by all tasks of an event loop.
 
-    # The future `lost` completes when the connection is lost.
+    The future `lost` completes when the connection is lost.
+    """
 
     def __init__(self, members: ClusterMembers) -> None:
         self.members, self.member = members, members.current
@@ -133,14 +134,11 @@ class SharedEtcdConnection(asyncio.Protocol):
 
     @property
     def closed(self) -> bool:
-        """Whether the connection is closed, or accepts no new requests."""
         return self.lost.done() or self._connection.closing or self.transport.is_closing()
 
     @property
     def pongs(self) -> int:
         return self._connection.pongs
-
-    # The following methods are the callbacks of `asyncio.Protocol`.
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
@@ -202,17 +200,13 @@ class SharedEtcdConnection(asyncio.Protocol):
     def open_stream(
         self, path: bytes, on_message: Callable[[bytes], None], on_end: Callable[[Http2Call], None]
     ) -> Http2Call:
-        """Start a gRPC call that stays open for messages in both directions.
-
-        ``on_message`` is called with each message from the server, and ``on_end`` when the call has ended.
-        """
+        """Start a gRPC call that stays open for messages in both directions."""
         call = Http2Call(on_end, on_message)
         self._connection.start(call, path, self.members.login)
         self._send()
         return call
 
     def send(self, call: Http2Call, message: bytes) -> None:
-        """Send a message on an open gRPC call."""
         self._connection.send(call, message, last=False)
         self._send()
 
@@ -234,7 +228,7 @@ class SharedEtcdConnection(asyncio.Protocol):
             self.transport.abort()
 
     def abandon(self) -> None:
-        """In a forked child process, drop the connection inherited from the parent. The parent can still use it."""
+        """Drop the connection that a forked child process inherited. The parent process can still use it."""
         if self.transport is not None and not self.transport.is_closing():
             sock = self.transport.get_extra_info("socket")
             null = os.open(os.devnull, os.O_RDWR)
@@ -244,9 +238,7 @@ class SharedEtcdConnection(asyncio.Protocol):
 
 
 _abandoned: list[SharedEtcdConnection] = []
-"""The etcd connections that this process inherited in a fork. They are kept here so that their destructors never run,
-because those would disturb the parent's event loop.
-"""
+"""Inherited connections, kept so that their destructors, which would disturb the parent's event loop, never run."""
 
 
 async def connect(members: ClusterMembers, timeout_s: float) -> SharedEtcdConnection:

@@ -1,8 +1,7 @@
-"""The etcd engine for locks.
+"""The etcd engine.
 
-Each request for a lock is an etcd key that is attached to an etcd lease. The revision that created the key is the
-request's fencing token. etcd's leader decides by its own clock when a lease has expired. A waiting client watches the
-keys of the requests that block it.
+A claim is a key that is attached to an etcd lease, and its token is the revision that created the key. etcd's leader
+decides by its own clock when a lease has expired. A waiter watches the keys of the claims that block it.
 """
 
 from __future__ import annotations
@@ -23,16 +22,12 @@ from .state import Operation
 from .target import target_at
 
 RENEW_BATCH = 40
-"""The maximum number of locks whose leases are renewed in one etcd transaction. Each lock needs up to three
-operations, and etcd allows 128.
-"""
+"""The most claims renewed in one transaction. Each needs up to three operations, and etcd allows 128."""
 
 MAX_PUT_BYTES = 1_500_000
 MAX_VALUE_BYTES = 700_000
-"""The maximum size of one stored value, in bytes.
-
-etcd limits requests to 1.5 MiB by default (--max-request-bytes). A value may use just under half of that. The rest
-leaves room for key-value pairs that the application saves in the same write.
+"""etcd limits requests to 1.5 MiB by default (--max-request-bytes). A value may use just under half of that, which
+leaves room for the entries of the same put.
 """
 
 MIN_TTL_S = 2.0
@@ -42,7 +37,7 @@ MIN_TTL_S = 2.0
 
 
 class EtcdEngine:
-    """The engine that keeps locks and other shared state in an etcd cluster."""
+    """The engine for an etcd cluster."""
 
     def __init__(self, url: str, namespace: str = "") -> None:
         self.target = target_at(url)
@@ -61,8 +56,7 @@ class EtcdEngine:
             token_source="the etcd revision at which the lock request's key was created",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
-            # Each lock is tied to an etcd lease that only its own client can renew, so renewal cannot be
-            # delegated to another process.
+            # Only the claim's own client can renew its etcd lease.
             renewed_by_any=False,
         )
 
@@ -71,9 +65,6 @@ class EtcdEngine:
 
     def async_link(self) -> AsyncLink:
         return AsyncEtcdLink(self.target, self._space)
-
-    # The following methods only build requests, and send nothing. Each lambda is called later with `link`, the client's
-    # connection to etcd. The lambda returns the operation to run.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping())

@@ -29,9 +29,7 @@ class MemberRefused(Unavailable):
 
 
 class MemberUnsure(OutcomeUnknown):
-    """Raised if an etcd server (a member of the cluster) did not confirm a request, so that it is unknown
-    whether the request was executed.
-    """
+    """Raised if a member did not confirm a request, which may or may not have been executed."""
 
 
 class EtcdFull(OutcomeUnknown):
@@ -47,10 +45,10 @@ class PermissionDenied(Misuse):
 
 
 def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, target: EtcdTarget, member: str) -> Any:
-    """Return the outcome of ``call``, the gRPC call that sent ``request`` to etcd: the parsed reply, or an exception
-    (not raised) if the request failed.
+    """Return the parsed reply to ``request``, or an exception (not raised) if its ``call`` failed.
+
+    ``failure`` is the error that ended the connection, if any. ``member`` is the address for messages.
     """
-    # `failure` is the error that ended the connection, if any. `member` is the server's address for error messages.
     where = f"etcd at {member}"
     if isinstance(failure, NotHttp2):
         return Unsupported(
@@ -95,17 +93,11 @@ _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
     ("too many operations", Misuse,
         "{where} refuses transactions with so many operations: raise its --max-txn-ops to the default of 128 or more"),
 )  # fmt: skip
-"""A table that translates etcd's errors to holdfast exceptions. Each row has a phrase to look for in etcd's message,
-the exception class, and the exception's message.
-"""
+"""Each row has a phrase to look for in etcd's message, and the class and message of the exception."""
 
 
 def refused(status: int, message: str, target: EtcdTarget, where: str, wrote: bool) -> HoldfastError:
-    """Return the exception for the gRPC error ``status`` and ``message`` from an etcd server.
-
-    ``target`` has the connection settings, and ``where`` names the server; both are used in the error text. ``wrote``
-    says whether the request was a write, which may have been executed despite the error.
-    """
+    """Return the exception for a gRPC error. If ``wrote``, the request may have been executed despite the error."""
     for part, error, text in _REFUSALS:
         if part in message:
             return error(text.format(where=where, who=target.who))

@@ -10,10 +10,11 @@ from .hpack import header_fields
 
 
 class Http2Call:
-    """A gRPC call on an HTTP/2 connection, and the messages that it has received."""
+    """A gRPC call on an HTTP/2 connection, and the messages that it has received.
 
-    # `status` is the gRPC status code, or -1 if the server has not sent it yet, and `text` is its message. `not_done`
-    # says that the server certainly did not execute the call. `id` is 0 until the call has started.
+    `status` is the gRPC status code, or -1 if the server has not sent it yet, and `text` is its message. `not_done`
+    says that the server certainly did not execute the call. `id` is 0 until the call has started.
+    """
 
     __slots__ = (
         "_missing", "_pieces", "ended", "id", "messages", "not_done", "on_end", "on_message", "received", "status",
@@ -34,11 +35,11 @@ class Http2Call:
         self.on_end = on_end
         self.on_message = on_message
         self.window = 0  # how many bytes the server still accepts on this stream
-        # Each item is a gRPC message that has not been sent yet, and a flag that is True for the call's final message.
+        # Each message comes with a flag that is true for the call's last one.
         self.unsent: list[tuple[bytes, bool]] = []
-        # Bytes received since this client last sent a flow-control update (WINDOW_UPDATE) for this stream.
+        # Bytes received since the last WINDOW_UPDATE for this stream.
         self.received = 0
-        self._pieces: list[bytes] = []  # the bytes received so far of a gRPC message that is still incomplete
+        self._pieces: list[bytes] = []  # the start of an incomplete message
         self._missing = 0  # how many bytes of the message are missing
 
     def feed(self, piece: bytes) -> None:
@@ -69,8 +70,10 @@ class Http2Call:
 
 @lru_cache(maxsize=64)
 def grpc_status(block: bytes) -> tuple[int | None, str]:
-    """Return the gRPC status code and message in the headers of a reply."""
-    # For an HTTP error, return 1000 plus the HTTP status in place of a gRPC code. For example, 503 becomes 1503.
+    """Return the gRPC status code and message in the headers of a reply.
+
+    For an HTTP error, the code is 1000 plus the HTTP status.
+    """
     status, text = None, ""
     for name, value in header_fields(block):
         if name == b"grpc-status":

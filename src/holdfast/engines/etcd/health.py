@@ -118,9 +118,6 @@ _STATUS = EtcdRequest(b"/etcdserverpb.Maintenance/Status", (b"",), first_message
 _MEMBERS = EtcdRequest(b"/etcdserverpb.Cluster/MemberList", (b"",), first_message(_parse_members), True)
 
 
-# The following code reads the metrics of an etcd server, which it serves over HTTP/1.1 on its client port.
-
-
 def _metrics(target: EtcdTarget, member: int, timeout_s: float) -> tuple[dict[str, str], ClockOffset | None]:
     """Return the metrics of an etcd server, and an estimate of how far its clock differs from this machine's."""
     host, port = target.hosts[member]

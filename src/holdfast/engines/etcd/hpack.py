@@ -20,9 +20,7 @@ The Huffman code is canonical, so the codes themselves can be computed from thei
 
 
 def _encode_size(value: int, prefix: int, flags: int) -> bytes:
-    """Encode ``value`` as an integer in HPACK, the header format of HTTP/2. The integer starts in the low ``prefix``
-    bits of the first byte, and ``flags`` supplies the other bits of that byte.
-    """
+    """Encode an integer that starts in the low ``prefix`` bits of a byte whose other bits are ``flags``."""
     most = (1 << prefix) - 1
     if value < most:
         return bytes((flags | value,))
@@ -40,9 +38,10 @@ def literal(name: bytes, value: bytes) -> bytes:
 
 
 def header_fields(block: bytes) -> list[tuple[bytes, bytes]]:
-    """Decode the headers of an HTTP/2 reply into names and values."""
-    # HTTP/2 can send a standard header name as a number. Of those names, only `:status` is needed here. The others are
-    # skipped, or returned as b''.
+    """Decode the headers of an HTTP/2 reply into names and values.
+
+    Of the names that are sent as an index, only ``:status`` is decoded. The others are skipped, or returned as b''.
+    """
     found: list[tuple[bytes, bytes]] = []
     at = 0
     while at < len(block):
@@ -52,7 +51,7 @@ def header_fields(block: bytes) -> list[tuple[bytes, bytes]]:
             if 8 <= index <= 14:
                 found.append((b":status", _STATUS[index - 8]))
         elif first & 0xE0 == 0x20:
-            # This is an HPACK dynamic table size update. This decoder keeps no dynamic table, so it skips the new size.
+            # This is a dynamic table size update, and the decoder keeps no such table.
             _, at = _decode_size(block, at, 5)
         else:
             index, at = _decode_size(block, at, 6 if first & 0x40 else 4)
@@ -65,11 +64,7 @@ def header_fields(block: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _decode_size(block: bytes, at: int, prefix: int) -> tuple[int, int]:
-    """Decode the HPACK integer that starts at index ``at`` of the HTTP/2 header ``block``. Return
-    it and the index after it.
-
-    ``prefix`` is how many low bits of the first byte belong to the integer.
-    """
+    """Return the integer that starts in the low ``prefix`` bits of ``block[at]``, and the index after it."""
     most = (1 << prefix) - 1
     value = block[at] & most
     at += 1
@@ -86,9 +81,7 @@ def _decode_size(block: bytes, at: int, prefix: int) -> tuple[int, int]:
 
 
 def _decode_text(block: bytes, at: int) -> tuple[bytes, int]:
-    """Decode the string that starts at index ``at`` of the HTTP/2 header ``block``. Return
-    it and the index after it.
-    """
+    """Return the string that starts at ``at``, and the index after it."""
     is_coded = block[at] & 0x80
     size, at = _decode_size(block, at, 7)
     text = block[at : at + size]
@@ -97,8 +90,7 @@ def _decode_text(block: bytes, at: int) -> tuple[bytes, int]:
 
 @functools.cache
 def _codes() -> dict[tuple[int, int], int]:
-    """Return the table for decoding HTTP/2's Huffman code."""
-    # The table maps `(length in bits, code)` to the byte that the code stands for.
+    """Return the Huffman table, from ``(length in bits, code)`` to the byte."""
     codes: dict[tuple[int, int], int] = {}
     code = before = 0
     for length, byte in sorted((ord(character) - 48, byte) for byte, character in enumerate(_LENGTHS)):

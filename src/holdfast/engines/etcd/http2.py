@@ -34,9 +34,7 @@ replaces it, once that is known.
 """
 
 _WINDOW_BYTES = 1 << 30
-"""The size of the HTTP/2 flow-control window for received data, in bytes. It applies both to each stream and to
-the connection as a whole.
-"""
+"""The flow-control window for received data, both of each stream and of the connection."""
 
 _REFUSED_STREAM = 7
 
@@ -53,11 +51,10 @@ class NotHttp2(Exception):
 
 
 class Http2Connection:
-    """The state of an HTTP/2 connection to a gRPC server. This class only encodes and decodes
-    data, and uses no sockets.
+    """The state of an HTTP/2 connection to a gRPC server.
 
-    The caller must send the bytes in the buffer ``self.out``. They can wait for the next request unless ``self.urgent``
-    is true. Once ``self.closing`` is true, the server accepts no new requests.
+    The caller must send the bytes in ``out``. They can wait for the next request unless ``urgent`` is true. Once
+    ``closing`` is true, the server accepts no new requests.
     """
 
     def __init__(self, authority: bytes, tls: bool) -> None:
@@ -83,8 +80,6 @@ class Http2Connection:
         self._block: tuple[int, int, bytes] | None = None
         self._greeted = False  # whether the server's first frame was valid HTTP/2
 
-    # The following methods encode outgoing frames and append them to the send buffer.
-
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         size = len(payload)
         if kind != _PING or payload != _MEASURING_PING:
@@ -93,8 +88,10 @@ class Http2Connection:
         self.out += payload
 
     def start(self, call: Http2Call, path: bytes, login: bytes) -> None:
-        """Start a gRPC call, or queue it if the server allows no more calls at the same time."""
-        # `login` is the authentication token that etcd issued at login, or b'' if there is none.
+        """Start a gRPC call, or queue it if the server allows no more calls at the same time.
+
+        ``login`` is etcd's authentication token, or b''.
+        """
         head = self._heads.get((path, login))
         if head is None:
             fields = [(b":path", path), (b"content-type", b"application/grpc"), (b"te", b"trailers")]
@@ -121,15 +118,13 @@ class Http2Connection:
         self._frame(_HEADERS, _END_HEADERS, call.id, head)
 
     def _open_queued(self) -> None:
-        """Start as many queued gRPC calls as the server's limit on concurrent streams allows."""
         while self._queued and len(self.calls) < self._max_calls:
             call, head = self._queued.popleft()
             self._open(call, head)
             self._send_data(call)
 
     def send(self, call: Http2Call, message: bytes, last: bool) -> None:
-        """Send ``message`` to the server as part of the open gRPC call ``call``."""
-        # `last` says that no other message follows.
+        """Send a message on an open call. ``last`` says that no other follows."""
         call.unsent.append((b"\0" + struct.pack(">I", len(message)) + message, last))
         self._send_data(call)
 
@@ -149,9 +144,7 @@ class Http2Connection:
                 call.unsent.pop(0)
 
     def cancel(self, call: Http2Call) -> None:
-        """Cancel a gRPC call whose reply is no longer needed, by resetting its HTTP/2 stream or
-        removing it from the send queue.
-        """
+        """Cancel a call, whether it has started or is queued."""
         if self.calls.pop(call.id, None) is not None:
             self._frame(_RST, 0, call.id, struct.pack(">I", 8))
             self._open_queued()
@@ -167,10 +160,7 @@ class Http2Connection:
             call.end()
 
     def ping(self) -> None:
-        """Send a ping, to find out whether the connection still works."""
         self._frame(_PING, 0, 0, b"holdfast")
-
-    # The following methods process the frames that arrive from the server.
 
     def receive(self, piece: bytes) -> None:
         """Process received data. Raises `NotHttp2` if the server does not use HTTP/2."""
@@ -268,10 +258,7 @@ class Http2Connection:
         call.end()
 
     def _on_window(self, stream: int, size: int) -> None:
-        """Handle a WINDOW_UPDATE frame: enlarge the flow-control window by ``size`` bytes,
-        and send any waiting data.
-        """
-        # In an HTTP/2 WINDOW_UPDATE frame, stream 0 stands for the whole connection, which all calls share.
+        # Stream 0 stands for the whole connection.
         if not stream:
             self._window += size
             for call in list(self.calls.values()):

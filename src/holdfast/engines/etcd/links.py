@@ -1,4 +1,4 @@
-"""One client's connections to etcd, in two variants: one for threads and one for asyncio."""
+"""The links to etcd, for threads and for asyncio."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 class EtcdLinkBase:
-    """The common base class of a client's blocking and asynchronous connections to etcd."""
+    """What both links to etcd share."""
 
     lifeline = None
 
@@ -36,11 +36,7 @@ class EtcdLinkBase:
         self._start()
 
     def _start(self) -> None:
-        """Initialize the per-client state for etcd, discarding any locks, leases and
-        watches that were tracked before.
-        """
-        # A forked child process also calls this method, so that it starts as a new client with
-        # none of its parent's state.
+        """Start as a new client. A forked child process calls this too, to drop its parent's state."""
         self.inbox = secrets.token_hex(8)
         self.state = LinkState(self._space)
         self.turnstiles = TurnstileOperations(self.state)
@@ -54,10 +50,7 @@ class EtcdLinkBase:
 
 
 class EtcdLink(EtcdLinkBase):
-    """The connections of one client to an etcd cluster, shared by all threads."""
-
-    # A separate thread watches the client's locks. It reports when a lock becomes free, when a held lock is lost, and
-    # when another client starts waiting for a held lock.
+    """The link for threads. A separate thread runs the watches and delivers the signals."""
 
     def _start(self) -> None:
         super()._start()
@@ -79,8 +72,6 @@ class EtcdLink(EtcdLinkBase):
                 operations.receive(self._calls.exchange(operations.requests, until, waits=False))
             results += operations.results
         return results
-
-    # The following methods subscribe this client to notifications about locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self.watcher is not None:
@@ -142,7 +133,7 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
 
 
 class AsyncEtcdLink(EtcdLinkBase):
-    """The connections of one client to an etcd cluster, shared by all tasks of an event loop."""
+    """The link for the tasks of an event loop."""
 
     def _start(self) -> None:
         super()._start()
@@ -162,8 +153,6 @@ class AsyncEtcdLink(EtcdLinkBase):
                 operations.receive(await self._calls.exchange(operations.requests, until))
             results += operations.results
         return results
-
-    # The following methods handle notifications about changes to locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._closed:

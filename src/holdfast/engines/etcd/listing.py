@@ -1,4 +1,4 @@
-"""Lists the locks that are in use on etcd, and reads the holders and waiters of each."""
+"""Lists the turnstiles that are in use on etcd, and reads their claims."""
 
 from __future__ import annotations
 
@@ -15,15 +15,13 @@ from .requests import KeyRange, after, get, time_to_live, txn, under
 from .state import LinkState, Operation
 
 PAGE = 5000
-"""How many keys are read for one page of a listing. Each client in a queue has a key."""
+"""How many keys are read for one page of a listing. Each claim has a key."""
 
 LEASES_AT_ONCE = 100
 
 
 def look(state: LinkState, turnstile: Turnstile) -> Operation[Snapshot]:
-    """Read a lock's holders and waiters from etcd, with the time left on each one's lease.
-    ``turnstile`` identifies the lock.
-    """
+    """Read the claims of a turnstile, with the time left on each lease."""
     keys = state.keys_of(turnstile)
     (reply,) = yield [txn([], [get(keys.claims)], reads=True)]
     queue = queue_of(checked(reply).responses, keys, reply)
@@ -40,17 +38,14 @@ def look(state: LinkState, turnstile: Turnstile) -> Operation[Snapshot]:
 def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimView:
     details = claim.details()
     age_s = max(0.0, wall() - details["entered_at"])
-    # The etcd lease may be shared by several locks, so its remaining time is capped at this lock's own TTL.
+    # The etcd lease is shared, and may be longer than this claim's TTL.
     remaining_s = min(claim.ttl_s, float(lease_remaining_s))
     payload = base64.b64decode(details["payload"])
     return ClaimView(details["id"], claim.token, claim.weight, admitted, details["owner"], payload, age_s, remaining_s)
 
 
 def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """List the locks in etcd that have holders or waiters, sorted by their full name, such as "lock:invoice".
-
-    Only full names that start with ``prefix`` are included. ``state.space`` is the namespace to search.
-    """
+    """Return the turnstiles that have claims and whose address starts with ``prefix``, sorted by address."""
     base = b"%bt/" % state.space
     start, end = base, after(base)
     found: dict[str, Turnstile] = {}
@@ -72,11 +67,9 @@ def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnsti
 
 
 def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
-    """Return one page of a listing of the locks, semaphores, elections and groups in etcd.
+    """Return a page of the turnstiles whose name or address starts with ``prefix``.
 
-    Only names that start with ``prefix`` are included. For example, both "inv" and "lock:inv" match the lock "invoice".
-
-    Pass '' as ``start`` for the first page. For each later page, pass the previous page's ``next`` attribute.
+    ``start`` is '' for the first page, and then the previous page's ``next``.
     """
     base = b"%bt/" % state.space
     operation = get(KeyRange(base + start.encode(), after(base)), keys_only=True, limit=PAGE)
@@ -90,8 +83,8 @@ def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
             claims.append(kv)
     next_start = ""
     if len(kvs) == PAGE:
-        # A lock has one etcd key per holder or waiter, so a full page may end in the middle of a lock. Leave that lock
-        # for the next page. If it is the only lock on this page, read all its keys now.
+        # A full page may end in the middle of a queue. Leave that queue for the next page, or read all of it now if it
+        # is the only one.
         last = next(reversed(queues))
         if len(queues) > 1:
             del queues[last]

@@ -1,6 +1,4 @@
-"""Tracks which server of an etcd cluster a client is using, and switches to another if it
-fails. Also handles logging in.
-"""
+"""Chooses the member of an etcd cluster to use, fails over to another, and logs in."""
 
 from __future__ import annotations
 
@@ -20,10 +18,11 @@ log = get_logger("holdfast.etcd")
 
 
 class ClusterMembers:
-    """The servers of an etcd cluster, in the order of the URL."""
+    """The members of an etcd cluster, in the order of the URL. The methods take a member's index.
 
-    # All requests go to one server, the one at index `current`, until it fails. `on_switch` is called when another
-    # server takes its place. `login` is the authentication token from the last login.
+    All requests go to the member ``current`` until it fails; then ``on_switch`` is called. ``login`` is the
+    authentication token from the last login.
+    """
 
     def __init__(self, target: EtcdTarget) -> None:
         self.target = target
@@ -41,24 +40,18 @@ class ClusterMembers:
             self.on_switch()
 
     def handshake(self, member: int) -> EtcdRequest | None:
-        """Return the next request needed to set up a connection to the etcd server with the index ``member``: a login,
-        then a version check. Return None if neither is needed.
-        """
+        """Return the next request that sets up a connection: a login, then a version check, then None."""
         if self.target.user and not self.login:
             return authenticate(self.target.user, self.target.password)
         return None if member in self._supported else VERSION
 
     def finish_handshake(self, member: int, request: EtcdRequest, reply: Any) -> None:
-        """Process the ``reply`` of the etcd server with the index ``member`` to a login or a version check.
-
-        After a login, keep the authentication token. After a version check, raise an error if the server is too old.
-        """
+        """Keep the token from a login, or raise `Unsupported` if a version check shows that the member is too old."""
         if request is not VERSION:
             self.login = checked(reply)
             return
         if isinstance(reply, PermissionDenied):
-            # The server refused to tell its version. Only newer etcd releases do that, and all of those
-            # are new enough for holdfast.
+            # Only releases of etcd that are new enough refuse to tell their version.
             self._supported.add(member)
             return
         if (error := too_old(checked(reply), self.names[member])) is not None:
@@ -66,10 +59,7 @@ class ClusterMembers:
         self._supported.add(member)
 
     def connect_error(self, member: int, error: Exception) -> HoldfastError:
-        """Convert ``error``, from a failed attempt to connect to etcd, into the exception to raise.
-
-        ``member`` is the index of the server that was tried.
-        """
+        """Return the exception to raise for a failed attempt to connect."""
         name = self.names[member]
         if isinstance(error, ssl.SSLCertVerificationError):
             why = reason(error.verify_message)
@@ -83,10 +73,10 @@ class ClusterMembers:
 
 
 class MemberAttempts:
-    """Counts the attempts to send requests to an etcd cluster, and decides when to give up."""
+    """The attempts to send requests to an etcd cluster.
 
-    # Each server of the cluster is tried once. If the authentication token has expired, one extra attempt is
-    # made after logging in again.
+    Each member is tried once. If the login has expired, one extra attempt is made after a new login.
+    """
 
     def __init__(self, members: ClusterMembers, until: float) -> None:
         self.until = until
@@ -96,17 +86,11 @@ class MemberAttempts:
         self._errors: list[HoldfastError] = []
 
     def share_s(self, now: float) -> float:
-        """Return the timeout in seconds for connecting to one etcd server: an equal share of the remaining time for
-        each attempt that is left.
-        """
+        """Return the timeout for one member: an equal share of the remaining time for each attempt that is left."""
         return max(0.05, (self.until - now) / max(1, self._left))
 
     def failed(self, member: int, error: HoldfastError, now: float) -> None:
-        """Record that a request to the etcd server with the index ``member`` failed with ``error``.
-
-        Return normally if the caller should try another server. Raise an exception if none is left, or
-        if the deadline has passed.
-        """
+        """Record that ``member`` failed. Raise if no other is left to try, or if the deadline has passed."""
         self._members.failed(member, error)
         self._left -= 1
         self._errors.append(error)
@@ -117,21 +101,16 @@ class MemberAttempts:
             raise (Unsupported if unsupported else Unavailable)("; ".join(dict.fromkeys(map(str, self._errors))))
 
     def should_retry(self, member: int, login: bytes, replies: list[Any], now: float) -> bool:
-        """Return whether the requests that got ``replies`` should be retried, either after logging in again
-        or on another etcd server.
+        """Return whether to send the requests again, after a new login or to another member.
 
-        ``member`` is the index of the server that the requests went to. ``login`` is the authentication token that
-        was sent with them.
-
-        Raises an exception once all servers have been tried.
+        ``member`` and ``login`` are those that the requests used. Raises once all members have been tried.
         """
         errors = [reply for reply in replies if isinstance(reply, HoldfastError)]
         if not errors:
             return False
         if any(isinstance(error, LoginExpired) for error in errors):
             if self._members.login == login:
-                # Discard the expired auth token only if it is still the current one. Otherwise another thread or task
-                # has already logged in again.
+                # Otherwise another thread or task has already logged in again.
                 self._members.login = b""
             self._logins -= 1
             return self._logins > 0 and all(isinstance(reply, LoginExpired) for reply in replies)

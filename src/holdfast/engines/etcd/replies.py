@@ -71,9 +71,10 @@ def _header(message: bytes) -> ResponseHeader:
 
 
 class RangeResponse(NamedTuple):
-    """The keys that etcd has returned for a read."""
+    """The keys that etcd has returned for a read.
 
-    # `more` says whether there are further keys beyond the limit.
+    `more` says whether there are further keys beyond the limit.
+    """
 
     kvs: list[KeyValue]
     more: bool
@@ -86,10 +87,11 @@ class DeleteResponse(NamedTuple):
 
 
 class TxnResponse(NamedTuple):
-    """etcd's reply to a transaction."""
+    """etcd's reply to a transaction.
 
-    # `succeeded` says whether its conditions were met. `responses` has the result of each operation, which is None for
-    # a `put`.
+    `succeeded` says whether its conditions were met. `responses` has the result of each operation, which is None for a
+    `put`.
+    """
 
     succeeded: bool
     responses: list[Any]
@@ -116,7 +118,6 @@ def _range_response(message: bytes) -> RangeResponse:
 
 
 def txn_response(message: bytes) -> TxnResponse:
-    """Decode etcd's reply to a transaction from its protobuf encoding."""
     succeeded, header = False, ResponseHeader()
     responses: list[Any] = []
     for field, value in fields(message):
@@ -147,7 +148,6 @@ class LeaseResponse(NamedTuple):
 
 
 def lease_response(message: bytes) -> LeaseResponse:
-    """Decode the reply to a request about an etcd lease."""
     found = dict(fields(message))
     ttl_s = found.get(3, 0)
     return LeaseResponse(found.get(2, 0), 0 if ttl_s >> 63 else ttl_s, _header(found.get(1, b"")))
@@ -165,7 +165,6 @@ class WatchResponse(NamedTuple):
     or that keys have changed.
     """
 
-    # The id of the etcd watch that this message is about.
     watch: int
     revision: int
     created: bool
@@ -177,7 +176,6 @@ class WatchResponse(NamedTuple):
 
 
 def watch_response(message: bytes) -> WatchResponse:
-    """Decode etcd's protobuf message ``WatchResponse``, which reports changed keys or the status of a watch."""
     events: list[WatchEvent] = []
     found: dict[int, Any] = {}
     for field, value in fields(message):

@@ -7,8 +7,6 @@ from typing import Any, NamedTuple
 
 from .replies import LeaseResponse, fields, lease_response, txn_response
 
-# The following functions encode values in the wire format of protocol buffers.
-
 
 def varint(value: int) -> bytes:
     """Encode an integer in the variable-length format of protocol buffers."""
@@ -54,8 +52,6 @@ def under(prefix: bytes) -> KeyRange:
     return KeyRange(prefix, after(prefix))
 
 
-# The following constants and functions encode comparisons, which are the conditions of an etcd transaction.
-
 _EQUAL, _LESS = 0, 2
 # Each pair describes one target of etcd's Compare message: the target's enum value, and the number of the protobuf
 # field for the expected value.
@@ -68,37 +64,28 @@ def _compare(keys: KeyRange, result: int, target: tuple[int, int], value: int) -
 
 
 def absent(keys: KeyRange) -> bytes:
-    """Return an etcd transaction condition that is true if no key exists in the range ``keys``."""
+    """Return the condition that none of the keys exists."""
     return _compare(keys, _EQUAL, _CREATE, 0)
 
 
 def created_before(keys: KeyRange, revision: int) -> bytes:
-    """Encode a condition for an etcd transaction: all keys in the range ``keys`` were created before ``revision``."""
+    """Return the condition that all the keys were created before ``revision``."""
     return _compare(keys, _LESS, _CREATE, revision)
 
 
 def created_at(keys: KeyRange, revision: int) -> bytes:
-    """Build a condition for an etcd transaction: a key exists and was created at ``revision``. ``keys`` is a range
-    that names just that one key.
-    """
+    """Return the condition that a single key exists and was created at ``revision``."""
     return _compare(keys, _EQUAL, _CREATE, revision)
 
 
 def changed_at(keys: KeyRange, revision: int) -> bytes:
-    """Build a condition for an etcd transaction: a key was last changed at ``revision``. ``keys`` is a range
-    that names just that one key.
-
-    A revision of 0 requires that the key does not exist.
-    """
+    """Return the condition that a single key was last changed at ``revision``, or does not exist if that is 0."""
     return _compare(keys, _EQUAL, _MOD, revision)
 
 
 def on_lease(keys: KeyRange, lease: int) -> bytes:
-    """Encode a condition for an etcd transaction: the keys in ``keys`` are attached to the etcd lease ``lease``."""
+    """Return the condition that the keys are attached to the etcd lease."""
     return _compare(keys, _EQUAL, _LEASE, lease)
-
-
-# The following functions encode the operations that an etcd transaction can contain.
 
 
 def get(
@@ -110,9 +97,10 @@ def get(
     newest_first: bool = False,
     created_until: int = 0,
 ) -> bytes:
-    """Return the etcd operation that reads a range of keys."""
-    # If `revision` is given, the keys are read as they were at that etcd revision. If `created_until` is given, keys
-    # that were created after the revision `created_until` are left out.
+    """Return the operation that reads keys, as they were at ``revision`` if that is given.
+
+    Keys that were created after the revision ``created_until`` are left out.
+    """
     parts = [data(1, keys.key)]
     if keys.end:
         parts.append(data(2, keys.end))
@@ -130,8 +118,7 @@ def get(
 
 
 def put(key: bytes, value: bytes, lease: int = 0) -> bytes:
-    """Return the etcd operation that writes a key."""
-    # The key is deleted when the etcd lease `lease` expires. If that is 0, the key has no lease.
+    """Return the operation that writes a key, attached to the etcd lease ``lease`` unless that is 0."""
     return data(2, b"%b%b\x18%b" % (data(1, key), data(2, value), varint(lease)))
 
 
@@ -141,7 +128,6 @@ def move(key: bytes, lease: int) -> bytes:
 
 
 def delete(keys: KeyRange) -> bytes:
-    """Return the etcd operation that deletes a range of keys."""
     return data(3, data(1, keys.key) + (data(2, keys.end) if keys.end else b""))
 
 
@@ -157,13 +143,11 @@ def nested(operations: Sequence[bytes]) -> bytes:
     return data(4, _txn([], operations, []))
 
 
-# The code below builds complete gRPC requests to etcd.
-
-
 class EtcdRequest(NamedTuple):
-    """A gRPC call to etcd: the method, the messages, and a function that parses the reply."""
+    """A gRPC call to etcd: the method, the messages, and a function that parses the reply.
 
-    # `reads` says that the call changes nothing, so that it can be repeated safely.
+    `reads` says that the call changes nothing, so that it can be repeated safely.
+    """
 
     path: bytes
     messages: tuple[bytes, ...]
@@ -226,15 +210,12 @@ VERSION = EtcdRequest(
 """The request for the version of a member; its reply is text such as 3.5.9."""
 
 
-# The following definitions encode the requests that watch etcd keys for changes.
-
 WATCH = b"/etcdserverpb.Watch/Watch"
 """The path of the call that all watches of a connection share."""
 
 
 def watch(id: int, keys: KeyRange, revision: int, deletes_only: bool) -> bytes:
-    """Return the etcd message that starts to watch a range of keys for changes."""
-    # Changes are reported from `revision` on, or only new ones if that is 0.
+    """Return the message that starts a watch from ``revision`` on, or from now on if that is 0."""
     parts = [data(1, keys.key)]
     if keys.end:
         parts.append(data(2, keys.end))
@@ -247,5 +228,4 @@ def watch(id: int, keys: KeyRange, revision: int, deletes_only: bool) -> bytes:
 
 
 def unwatch(id: int) -> bytes:
-    """Return the encoded request that cancels the etcd watch with this ``id``."""
     return data(2, number(1, id))

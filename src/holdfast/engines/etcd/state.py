@@ -1,15 +1,14 @@
-"""One client's record of the locks that it holds or waits for, and of the etcd leases that keep them alive.
+"""A link's record of its claims, and of the etcd leases that keep them alive.
 
-Each held or awaited lock is an etcd key. All of a client's locks with the same TTL share one etcd lease. Acquiring or
-releasing a lock then takes a single request, and one request renews all of them. The sharing needs three rules:
+All claims of a client with the same TTL share one etcd lease. Entering or leaving then takes a single request, and one
+request renews all claims. The sharing needs three rules:
 
-* A new lock must last for its full TTL, but part of the shared etcd lease has already elapsed. If too little remains,
-  the etcd lease is extended first. To make that rare in a busy process, the etcd lease is 25% longer than the TTL.
-* A lock that is no longer renewed must go away, even while the etcd lease lives on for other locks. So the keys of
-  expired locks are deleted before each extension. Such a deletion may arrive late, so the lock cannot be renewed once
-  it is sent. If nobody extends the etcd lease, all its keys expire with it.
-* A client can hand a lock over to another client. The key has an etcd lease of its own during the handover, and then
-  moves to a lease of the new client.
+- A new claim must last for its full TTL, so the etcd lease is extended first if too little of it remains. To make that
+  rare in a busy process, the etcd lease is 25% longer than the TTL.
+- A claim that is no longer renewed must go away, even while the etcd lease lives on. So the keys of expired claims are
+  deleted before each extension. Such a deletion may arrive late, so the claim cannot be renewed once it is sent. If
+  nobody extends the etcd lease, all its keys expire with it.
+- A claim that is handed over has an etcd lease of its own meanwhile, and then moves to one of the new client.
 """
 
 from __future__ import annotations
@@ -40,12 +39,11 @@ changes a key that it has read.
 """
 
 MAX_KEYS = 4096
-"""The maximum number of locks whose etcd key names a client caches."""
+"""The most turnstiles whose keys a link caches."""
 
 DELETED_AT_ONCE = 60
 
-# A client keeps its etcd leases in a dict, keyed by TTL. One extra lease is for the records of released locks
-# (tombstones). Its dict key is -1, which no real TTL can equal.
+# The etcd leases are kept by TTL. The one for tombstones has a key that no TTL can equal.
 _TOMBSTONE_LEASE_KEY = -1.0
 
 if sys.platform == "linux":
@@ -59,7 +57,7 @@ else:
 
 
 class EtcdLease:
-    """An etcd lease. When it expires, etcd releases all locks of this client that are attached to it."""
+    """An etcd lease, and the claims of this client that expire with it."""
 
     __slots__ = ("_check_at", "claims", "end", "id", "length_s", "mutex", "term")
 
@@ -67,28 +65,20 @@ class EtcdLease:
         self.id = id
         self.length_s = length_s
         self.end = sent + length_s  # the lease lasts at least until this time
-        self.term = term  # This is the Raft term of the etcd leader that granted or last extended the lease.
+        self.term = term  # the Raft term of the leader that granted or last extended the lease
         self.claims: dict[tuple[str, str], OwnClaim] = {}
         self.mutex = threading.RLock()  # decides between a claim's renewal and its expiry; a signal handler may need it
-        self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
+        self._check_at = 0.0  # the earliest time for the next scan for expired claims
 
     def is_fresh(self, ttl_s: float) -> bool:
-        """Return whether this etcd lease has enough time left to attach a new lock without renewing it first.
-
-        Enough means at least ``ttl_s`` seconds, and at least 90% of the lease's full duration.
-        """
+        """Return whether this lease needs no extension yet: ``ttl_s`` and 90% of its length are left."""
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
     def overdue(self) -> list[OwnClaim]:
-        """Mark the claims on this etcd lease that were not renewed in time as expired, and return them.
-
-        Many lock requests share one etcd lease. Renewing any of them keeps all their keys alive, so etcd does not
-        delete the expired ones by itself.
-        """
+        """Mark the claims that were not renewed in time as expired, and return them."""
         at = now()
         if at < self._check_at:
-            # Scan for expired locks only from time to time, because a scan at every call would
-            # be too slow with many locks.
+            # A scan at every call would be too slow with many claims.
             return []
         claims = list(self.claims.values())
         next_end = min((claim.end for claim in claims if claim.end >= at), default=math.inf)
@@ -101,7 +91,7 @@ class EtcdLease:
 
 
 class OwnClaim:
-    """This client's entry in the queue of a lock on etcd."""
+    """A claim of this client."""
 
     __slots__ = (
         "admitted", "admitted_if", "changed", "end", "expired", "id", "key", "keys", "lease", "leaving", "list_at",
@@ -114,57 +104,48 @@ class OwnClaim:
         self.key = queued.key
         self.slot = queued.slot
         self.token = queued.token
-        # The etcd revision at which this queue entry's key was last attached to an etcd lease.
+        # The revision at which the key was last attached to an etcd lease.
         self.changed = queued.changed
         self.lease = lease
         self.end = 0.0
         self.expired = False  # whether its key is being deleted because it was not renewed in time
-        self.leaving = False  # whether a request to delete this entry from the lock's queue was sent
-        # Whether this client had to wait in the queue, rather than getting the lock at once.
+        self.leaving = False  # whether a request to delete its key was sent
         self.waited = False
         self.admitted = False
         self.wanted = False
-        # Once this time has passed, the next lease renewal also reads the lock's whole queue. This guards against an
-        # etcd watch that has silently stopped reporting changes.
+        # After this time, the next renewal reads the whole queue, in case a watch has silently stopped.
         self.list_at = 0.0
-        self.seen = 0  # the latest etcd revision at which this client was known to be waiting for the lock
-        # A list of conditions on etcd keys. While they are all true, this client is still waiting for the lock.
-        # Checking them is cheaper than reading the lock's whole queue.
+        self.seen = 0  # the latest revision at which the claim was known to wait
+        # While these conditions on keys are met, the claim still waits. They are cheaper to check than the queue.
         self.waits_if: Sequence[Any] = ()
-        # When a client ahead of us leaves the lock's queue, we store conditions on etcd keys here. If a later check
-        # finds them all true, we hold the lock.
+        # Set when a blocker leaves. If a later check finds these conditions met, the claim is admitted.
         self.admitted_if: Sequence[Any] = ()
         self.watches: dict[bytes, Any] = {}
 
     def renew(self, at: float) -> None:
-        """Extend the expiry time of this entry in a lock's queue after its etcd lease was renewed. ``at`` is the time
-        at which the renewal was sent. An entry that has ``expired`` stays so.
-        """
+        """Extend the claim by a renewal at the time ``at``. A claim that has ``expired`` stays so."""
         with self.lease.mutex:
             if not self.expired:
                 self.end = at + self.lease.length_s
 
 
 class LinkState:
-    """The local state of one etcd client: the locks that it holds or waits for, and the etcd
-    leases that keep them alive.
-    """
+    """The claims and etcd leases of one link."""
 
     def __init__(self, space: bytes) -> None:
         # Threads share this object without a mutex. They only make simple updates, such as setting a dict item,
         # which are atomic in CPython.
         self.space = space
-        # Maps (lock name, request id) to this client's entry in that lock's queue.
+        # The keys are (address, claim id).
         self.claims: dict[tuple[str, str], OwnClaim] = {}
-        # Lock requests that got no reply, and so may or may not have created a key in etcd. The dict's values are the
-        # random numbers in those keys' names, so that a retry uses the same key.
+        # The slots of claims whose request got no reply and may have created a key. A retry uses the same slot.
         self.unanswered: dict[tuple[str, str], int] = {}
         self.leases: dict[int, EtcdLease] = {}
-        # Locks with the same TTL share one etcd lease. This maps each TTL in seconds to the lease to use for new locks.
+        # The etcd lease for new claims, by TTL.
         self._current: dict[float, EtcdLease] = {}
         self._keys: dict[Turnstile, TurnstileKeys] = {}
         self.stop_watching: Callable[[OwnClaim], None] = lambda claim: None
-        # Called when a queue entry disappears without being released.
+        # Called when a claim disappears without being released.
         self.on_gone: Callable[[OwnClaim], None] = lambda claim: None
 
     def keys_of(self, turnstile: Turnstile) -> TurnstileKeys:
@@ -175,16 +156,11 @@ class LinkState:
             keys = self._keys[turnstile] = TurnstileKeys(self.space, turnstile)
         return keys
 
-    # The following methods keep track of this client's claims (its entries in the queues of locks).
-
     def own_claim(self, turnstile: Turnstile, claim_id: str) -> OwnClaim | None:
         return self.claims.get((turnstile.address, claim_id))
 
     def add(self, keys: TurnstileKeys, id: str, queued: QueuedClaim, lease: EtcdLease, sent: float) -> OwnClaim:
-        """Record that this client has joined a lock's queue in etcd, with an entry attached to the etcd
-        ``lease``. Return the new record.
-        """
-        # Count the lock's TTL from `sent`, the time at which the lock request was sent to etcd.
+        """Record a claim that is attached to ``lease``. Its TTL counts from ``sent``, the time of the request."""
         own = OwnClaim(keys, id, queued, lease)
         own.end = sent + lease.length_s
         name = keys.turnstile.address, id
@@ -193,7 +169,7 @@ class LinkState:
         return own
 
     def remove(self, own: OwnClaim) -> None:
-        """Stop tracking ``own``, an entry of this client in a lock's queue, and cancel the etcd watches for it."""
+        """Forget a claim, and cancel its watches."""
         name = own.keys.turnstile.address, own.id
         own.lease.claims.pop(name, None)
         if self.claims.get(name) is own:
@@ -202,7 +178,6 @@ class LinkState:
         self.stop_watching(own)
 
     def has(self, own: OwnClaim) -> bool:
-        """Return whether ``own`` is still one of the lock requests, granted or waiting, that this client tracks."""
         return self.claims.get((own.keys.turnstile.address, own.id)) is own
 
     def forget_unanswered(self, keys: TurnstileKeys, claim_id: str) -> None:
@@ -210,14 +185,8 @@ class LinkState:
         if slot is not None:
             keys.free_slot(slot)
 
-    # The following methods manage the etcd leases that keep this client's locks alive.
-
     def lease(self, ttl_s: float) -> Operation[EtcdLease]:
-        """Return an etcd lease with at least ``ttl_s`` seconds left, to which a new lock can be attached.
-
-        Locks with the same ``ttl_s`` share one etcd lease, which is extended or replaced if
-        it has too little time left.
-        """
+        """Return the etcd lease for claims with this TTL, extended or replaced if it has less than ``ttl_s`` left."""
         lease = self._current.get(ttl_s)
         if lease is not None and lease.end - now() >= ttl_s:
             return lease
@@ -246,10 +215,8 @@ class LinkState:
         return EtcdLease(granted.id, granted.ttl_s, sent, granted.header.term)
 
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
-        """Renew the etcd ``leases`` with one keep-alive request.
-
-        Several locks can share one etcd lease, yet each has its own expiry time. Expired locks are deleted first, so
-        that the renewal does not keep them alive.
+        """Renew the etcd leases with one request. Expired claims are deleted first, so that it does not keep them
+        alive.
         """
         yield from self._delete_overdue(leases)
         sent = now()
@@ -274,7 +241,7 @@ class LinkState:
                     self.remove(claim)
 
     def forget_lease(self, lease: EtcdLease) -> None:
-        """Forget an etcd lease that has expired, and all locks that were attached to it."""
+        """Forget an etcd lease that has expired, and its claims."""
         self.leases.pop(lease.id, None)
         for ttl_s in [ttl_s for ttl_s, current in list(self._current.items()) if current is lease]:
             self._current.pop(ttl_s, None)
@@ -292,13 +259,6 @@ class LinkState:
 
 
 def _delete(own: OwnClaim) -> EtcdRequest:
-    """Build the etcd transaction that deletes the key of ``own``, a lock request that this
-    client did not renew in time.
-
-    We cannot count on the key to expire. It shares its etcd lease with other lock requests, and their
-    renewals keep that lease alive.
-    """
-    # Delete the key only if it is still attached to this client's etcd lease, and has not been recreated. Otherwise it
-    # belongs to another lock request by now.
+    # A key that has moved to another etcd lease or was created again is no longer this claim's.
     key = KeyRange(own.key)
     return txn([on_lease(key, own.lease.id), created_at(key, own.token)], [delete(key)])

@@ -37,8 +37,7 @@ class TlsSettings:
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for a new connection to etcd."""
         with contextlib.suppress(OSError, Misuse):
-            # Reloading fails while a certificate file is only half written. Ignore that error, and keep
-            # using the old certificates.
+            # Reloading fails while a file is half written. The old certificates then stay in use.
             if self._files and (versions := self._versions()) != self._read_at:
                 self._context, self._read_at = self.new_context("h2"), versions
         return self._context
@@ -77,15 +76,13 @@ class EtcdTarget:
 
     @property
     def where(self) -> str:
-        """The addresses of all servers of the etcd cluster, as one string for error messages."""
+        """The addresses of all members, for messages."""
         return ",".join(map(address_of, self.hosts))
 
     @property
     def identity(self) -> str:
-        """A string that identifies the etcd cluster by its addresses. It is the same for all clients
-        that list the same servers.
-        """
-        # "localhost" means a different server on each machine, so include this machine's name in the result.
+        """A name of the cluster that is the same for all clients that list the same members."""
+        # "localhost" is a different server on each machine.
         local = any(host in ("localhost", "127.0.0.1", "::1") for host, _ in self.hosts)
         return f"etcd:{platform.node() + ':' if local else ''}{','.join(sorted(map(address_of, self.hosts)))}"
 

@@ -1,10 +1,7 @@
-"""Acquiring, releasing and renewing locks on etcd.
+"""Turnstiles on etcd.
 
-Each client that holds a lock or waits for it has one etcd key in the lock's queue. The revision that created the key is
-the client's fencing token.
-
-Writes use optimistic concurrency: each is a transaction that fails if the data it relies on has changed. The
-transaction that adds a key also reads the queue, so joining the queue takes only one request.
+Each write is a transaction that fails if the data it relies on has changed. The transaction that adds a claim's key
+also reads the queue, so entering takes only one request.
 """
 
 from __future__ import annotations
@@ -29,26 +26,20 @@ from .watcher import ClaimWatcher
 
 
 class TurnstileOperations:
-    """The lock operations of one client on etcd: joining a lock's queue, leaving it, and renewing leases."""
-
-    # Most methods are generators: they yield requests to etcd, and are sent the replies. `watcher` is None until this
-    # client wants notifications about its locks.
+    """The operations of one link on turnstiles. ``watcher`` is None until the link listens for signals."""
 
     def __init__(self, state: LinkState) -> None:
         self.state = state
         self.watcher: ClaimWatcher | None = None
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
-        """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait."""
         state, keys = self.state, self.state.keys_of(turnstile)
         own, name = state.own_claim(turnstile, claim.id), (turnstile.address, claim.id)
-        # `resent` is true if this call retries a lock request that got no reply. etcd may still
-        # execute that earlier attempt.
+        # An earlier attempt that got no reply may still be executed.
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        # The etcd revision at which we last read the lock's queue. Only a try-lock uses it. We have read nothing yet,
-        # so a try-lock's first attempt assumes that the queue is empty.
+        # The revision at which a try-lock last read the queue. Its first attempt assumes that the queue is empty.
         seen = 0
         for _ in range(TRIES):
             sent = now()
@@ -79,8 +70,7 @@ class TurnstileOperations:
             del state.unanswered[name]
             keys.free_slot(slot, reusable=queued is None)
             if resent and not tombstone.kvs:
-                # An earlier, unanswered request to join the queue may still reach etcd. Store a
-                # tombstone so that it is refused.
+                # The unanswered request may still reach etcd, and must then be refused.
                 yield from self._add_tombstone(keys, claim.id, existed=False)
             if tombstone.kvs:
                 return ClaimStatus(State.TOMBSTONED)
@@ -103,7 +93,7 @@ class TurnstileOperations:
         try:
             queue = queue_of(reply.responses[1:], keys, reply)
         except Misuse:
-            # An incompatible version of holdfast is using this lock. Delete the key that this client has just added.
+            # An incompatible version of holdfast uses this turnstile.
             yield [txn([created_at(KeyRange(key), reply.revision)], [delete(KeyRange(key))])]
             state.forget_unanswered(keys, claim.id)
             raise
@@ -111,14 +101,12 @@ class TurnstileOperations:
         assert queued is not None
         own = state.add(keys, claim.id, queued, lease, sent)
         if reply.term != lease.term:
-            # The Raft term has changed, so etcd has a new leader. Renew the etcd lease again, so that the
-            # new leader confirms it too.
+            # etcd has a new leader, which must confirm the etcd lease too.
             yield from state.extend([lease])
             if not state.has(own):
                 return None
         if queue.partial and not queue.blockers(queued):
-            # Only the newest entries of the queue were read, and none of them blocks this client. Older entries
-            # might, so read the whole queue.
+            # None of the newest claims blocks this one, but older ones might.
             (reply,) = yield [txn([], keys.listing, reads=True)]
             queue = queue_of(checked(reply).responses, keys, reply)
             queued = queue.at(key, own.token)
@@ -128,13 +116,7 @@ class TurnstileOperations:
         return self._status(own, queued, queue)
 
     def _mark_wanted(self, keys: TurnstileKeys, queue: ClaimQueue, lease: EtcdLease) -> Operation[None]:
-        """Tell a lock's holders that another client wants the lock, by writing a marker key to etcd.
-
-        ``keys`` are the lock's etcd keys, and ``queue`` lists its holders and waiters. The
-        marker expires with ``lease``.
-        """
-        # A try-lock that fails leaves no entry in the queue, so the holders cannot see there that someone wants the
-        # lock. Tell them by writing the key `keys.wanted`.
+        """Tell the holders of a failed try-lock, which leaves no claim, by a key that expires with ``lease``."""
         if queue.admitted and not queue.is_marked(last := queue.claims[queue.admitted - 1]):
             (reply,) = yield [txn([], [put(keys.wanted, b"%d" % last.token, lease.id)])]
             self.state.has_expired(lease, reply)
@@ -145,8 +127,7 @@ class TurnstileOperations:
         if own is not None and own.token == queued.token and own.changed == queued.changed:
             state.unanswered.pop((keys.turnstile.address, claim.id), None)
             return own
-        # We are taking over an existing etcd key, which another client may have created. To keep the key alive, we must
-        # attach it to an etcd lease that we renew.
+        # Another client may have created the key. To stay alive, it must be on an etcd lease that we renew.
         lease = state.leases.get(queued.lease) or (yield from state.lease(claim.ttl_s))
         if own is not None:
             state.remove(own)
@@ -174,20 +155,16 @@ class TurnstileOperations:
             return ClaimStatus(State.WAITING, own.token, check_in_s=queue.check_in_s(queued))
         own.admitted = True
         own.wanted = own.wanted or queue.is_wanted(queued)
-        # A holder watches its lock in etcd, to learn if the lock is lost or others want it. Most locks are released
-        # quickly, so start the watch only once the lease has been renewed.
+        # Most locks are released quickly, so a holder starts its watch only once the lease has been renewed.
         if renewed and self.watcher is not None:
             self.watcher.watch_admitted(own, queue)
         return ClaimStatus(State.ADMITTED, own.token, own.wanted)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Operation[bool]:
-        """Leave the queue of a lock. Return whether this client was in the queue.
-
-        With ``tombstone``, etcd remembers that the client has left, so that a delayed request cannot add it again.
-        """
+        """Remove a claim, and return whether it was in the queue."""
         state, keys = self.state, self.state.keys_of(turnstile)
         own = state.own_claim(turnstile, claim_id)
-        # `tried` is True if an earlier request to delete this queue entry got no reply, and so may have been executed.
+        # An earlier deletion that got no reply may have been executed.
         tried = own is not None and own.leaving
         if own is not None and not tombstone:
             own.leaving = True
@@ -195,12 +172,11 @@ class TurnstileOperations:
             note = [put(keys.last_released.key, b"%d" % own.token, own.lease.id)] if own.admitted and own.waited else []
             (reply,) = yield [txn([created_at(key, own.token)], [*note, delete(key)])]
             if note and isinstance(reply, EtcdFull):
-                # etcd is full, and refused the transaction because `note` writes a key. Retry with only the deletion,
-                # which is enough to release the lock.
+                # A full etcd refuses the write in `note`. The deletion alone is enough to release.
                 tried = True
                 (reply,) = yield [txn([created_at(key, own.token)], [delete(key)])]
             if isinstance(reply, Unavailable):
-                # `Unavailable` guarantees that etcd did not execute the delete. So undo the `own.leaving = True` above.
+                # `Unavailable` guarantees that etcd did not execute the deletion.
                 own.leaving = tried
             if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
                 state.remove(own)
@@ -211,8 +187,7 @@ class TurnstileOperations:
         try:
             existed = yield from self._add_tombstone(keys, claim_id, tried)
         except EtcdFull:
-            # We wanted to record in etcd that our lock request is over, so that a delayed copy of it would be rejected.
-            # etcd is too full for that. At least remove the request from the queue, or it would hold up other clients.
+            # etcd has no room for the tombstone. At least remove the claim, or it would hold up others.
             yield from self._evict(keys, claim_id)
             raise
         if own is not None:
@@ -224,8 +199,7 @@ class TurnstileOperations:
         queued = queue_of(checked(reply).responses, keys, reply).find(claim_id)
         if queued is None:
             return False
-        # Delete the client's key without recording a release. Such a record would make the evicted client believe that
-        # it had released the lock itself, rather than lost it.
+        # A tombstone would make the evicted client believe that it had released the lease, rather than lost it.
         key = KeyRange(queued.key)
         (reply,) = yield [txn([created_at(key, queued.token)], [delete(key)])]
         return bool(checked(reply).succeeded)
@@ -255,16 +229,12 @@ class TurnstileOperations:
             f"changed it {TRIES} times during the attempt: try again"
         )
 
-    # The following methods renew the leases of clients that hold a lock or wait for one.
-
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
-        """Renew several leases, and return the status of each lease by its id."""
         state, term = self.state, 0
         for turnstile, claim in items:
             if (own := state.own_claim(turnstile, claim.id)) and claim.inbox:
                 own.renew(now())
-        # The etcd server that confirms a renewal may turn out to have lost the leadership of the etcd cluster. This
-        # loop then repeats the renewal with the new leader.
+        # The member that confirms a renewal may have lost the leadership. The renewal is then repeated.
         for _ in range(TRIES):
             leases: dict[int, EtcdLease] = {}
             due: dict[int, EtcdLease] = {}
@@ -309,11 +279,10 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # Read only our own etcd key if we need no news about the lock's other clients. If every client read the keys
-        # of all the others, the total cost would be quadratic.
+        # If every client read the keys of all others without need, the total cost would be quadratic.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
-        # An etcd watch can fail silently, so read the lock's whole queue now, and again in `claim.ttl_s` seconds.
+        # A watch can fail silently, so the whole queue is read once in each TTL.
         own.list_at = now() + claim.ttl_s
         return own.keys, (own.keys.base, False), own.keys.listing
 
@@ -340,16 +309,10 @@ class TurnstileOperations:
 
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
-    """Build the etcd transaction that adds this client to a lock's queue of holders and waiters.
-
-    ``seen`` is given only for a try-lock. It is the etcd revision at which the client last read the queue.
-    """
-    # Joining the queue creates the etcd key `own`. The client may cancel while this transaction is still on its way.
-    # Cancelling creates the key `tombstone`, which makes the late transaction fail.
+    """Return the transaction that adds a claim. ``seen`` is the revision at which a try-lock read the queue."""
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
-    # There is one more condition for joining the lock's queue:
-    # - Blocking request (`seen` is None): all clients in the queue agree on the lock's number of permits.
-    # - Try-lock: nobody has joined since we read the queue at the etcd revision `seen`. A try-lock must never wait.
+    # A blocking claim needs all claims to agree on the capacity. A try-lock must never wait, so it needs that nobody
+    # has entered since it read the queue.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),
@@ -367,7 +330,4 @@ def _json(text: str) -> bytes:
 
 
 def _move(queued: QueuedClaim, lease: EtcdLease) -> EtcdRequest:
-    """Return the request that attaches the etcd key of ``queued``, an entry in a lock's queue,
-    to the etcd lease ``lease``.
-    """
     return txn([created_at(KeyRange(queued.key), queued.token)], [move(queued.key, lease.id)])

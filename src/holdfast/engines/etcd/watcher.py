@@ -1,11 +1,7 @@
-"""Watching the etcd keys of locks, to notify a client when something changes.
+"""Turns changes of etcd keys into signals.
 
-A client is notified when it gets a lock, when another client wants its lock, and when it loses a lock. It can also be
-notified of every change to a queue, for example to follow the members of a group.
-
-Each holder or waiter of a lock has one etcd key. A waiter watches only the keys of the clients that block it, so a
-release wakes nobody needlessly. The first waiter watches for the deletion of any key of the lock, including its own. It
-can therefore tell without another request that it has got the lock.
+A waiter watches only the keys of the claims that block it, so a release wakes nobody needlessly. The first waiter
+watches for the deletion of any claim, including its own, and so can tell without another request that it is admitted.
 """
 
 from __future__ import annotations
@@ -30,11 +26,7 @@ from .watches import KeyWatch, KeyWatches, WatchCallback
 
 
 class ClaimWatcher:
-    """A watcher of the etcd keys of the locks that a client holds or waits for. It notifies the client when a lock is
-    granted, lost, or wanted by another client.
-    """
-
-    # The watcher runs on the event loop `loop`, but any thread may call its methods.
+    """The watcher of a link's claims and turnstiles. It runs on ``loop``, but any thread may call its methods."""
 
     def __init__(
         self,
@@ -49,7 +41,7 @@ class ClaimWatcher:
         self._loop = loop
         self._loop_thread = threading.get_ident() if loop.is_running() else 0
         self._watches = KeyWatches(calls, loop)
-        # The etcd watches that report every change to a lock's queue, keyed by the lock's full name.
+        # The watches on whole queues, by address.
         self._turnstiles: dict[str, KeyWatch] = {}
         self._checks = ClaimChecks(state, calls, loop, self._on_result)
         state.stop_watching = lambda own: self._on_loop(self._end_watches, own) if own.watches else None
@@ -63,12 +55,8 @@ class ClaimWatcher:
         with contextlib.suppress(RuntimeError):  # the event loop may be closed already
             self._loop.call_soon_threadsafe(step, *args)
 
-    # The following methods watch the queues of locks that this client is still waiting for.
-
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Start watching a lock's ``queue`` in etcd on behalf of ``own``, this client's waiting entry, and notify the
-        client when it gets the lock.
-        """
+        """Watch the blockers of a waiting claim, and signal its admission."""
         self._on_loop(self._watch_waiting, own, queue)
 
     def _watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
@@ -101,8 +89,8 @@ class ClaimWatcher:
     def _on_deletion_for_first(
         self, own: OwnClaim, blocker: bytes, admitted_if: Sequence[KeyCondition]
     ) -> WatchCallback:
-        # We get the lock when the etcd key `blocker` is deleted, unless our own key was deleted before. So the order of
-        # the two deletions matters. etcd keeps events in order only within one watch, so one watch covers both keys.
+        # The claim is admitted when `blocker` is deleted, unless its own key was deleted before. etcd keeps events in
+        # order only within one watch, so one watch covers both keys.
         check = self._on_deletion(own, blocker, admitted_if)
 
         def on_events(events: list[WatchEvent] | None) -> None:
@@ -116,20 +104,13 @@ class ClaimWatcher:
 
         return on_events
 
-    # The following methods watch locks that this client already holds.
-
     def watch_admitted(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Watch a lock that this client holds. Notify this client when it loses the lock, or when
-        somebody else wants the lock.
-        """
+        """Watch an admitted claim, and signal when it is gone or wanted."""
         if not own.wanted and not own.keys.turnstile.announces and own.keys.base not in own.watches:
             self._on_loop(self._watch_admitted, own, queue)
 
     def is_watching(self, own: OwnClaim) -> bool:
-        """Return whether a working etcd watch would tell a lock's holder about new waiters.
-
-        ``own`` is the holder's entry in the lock's queue.
-        """
+        """Return whether a working watch would tell the holder ``own`` about new waiters."""
         watch = own.watches.get(own.keys.base)
         return watch is not None and watch.started.done() and self._watches.connected
 
@@ -153,8 +134,6 @@ class ClaimWatcher:
     def _end_watch(self, own: OwnClaim, key: bytes) -> None:
         if watch := own.watches.pop(key, None):
             self._watches.remove(watch)
-
-    # The following methods handle news from etcd about whether this client holds a lock or is still waiting for it.
 
     def _on_result(self, own: OwnClaim, result: State | ClaimQueue) -> None:
         if isinstance(result, ClaimQueue):
@@ -186,23 +165,12 @@ class ClaimWatcher:
             self.deliver(Signal(model.ADMITTED, own.id))
 
     def _on_gone(self, own: OwnClaim) -> None:
-        """Handle the loss of this client's entry in a lock's queue, which expired or was deleted by another client.
-
-        The entry is no longer tracked, and the client is notified.
-        """
         if self._state.has(own) and not own.leaving:
             self._state.remove(own)
             self._state.on_gone(own)
 
-    # The following methods watch a whole queue, and report every client that joins or leaves it.
-
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
-        """Subscribe to changes in the queue of the lock ``turnstile``. This client is then notified whenever anybody
-        joins or leaves the queue.
-
-        Return once etcd has confirmed the subscription. Raises `Unavailable` if that takes longer
-        than ``timeout_s`` seconds.
-        """
+        """Signal every change of the queue. Raises `Unavailable` if etcd does not confirm the watch in time."""
         address = turnstile.address
         watch = self._turnstiles.get(address)
         if watch is None:
@@ -216,7 +184,6 @@ class ClaimWatcher:
             raise Unavailable(f"etcd did not confirm the watch on {address} within {timeout_s:g} s") from None
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        """Stop notifying this client when others join or leave ``turnstile``, the queue of a lock or group."""
         self._on_loop(self._unwatch, turnstile.address)
 
     def _unwatch(self, address: str) -> None:
@@ -229,7 +196,7 @@ class ClaimWatcher:
         await self._calls.close()
 
     def abandon(self) -> None:
-        """In a forked child process, drop the connection inherited from the parent. The parent can still use it."""
+        """Drop the connection that a forked child process inherited. The parent process can still use it."""
         self._calls.abandon()
         _abandoned.append(self)
 

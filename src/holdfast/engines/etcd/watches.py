@@ -35,10 +35,8 @@ two pings, the connection counts as dead.
 """
 
 MAX_REVISION = 1 << 62
-"""A number that is higher than every etcd revision.
-
-It stands in for a watch's starting revision if a proxy in front of etcd does not report that. The client then assumes
-that the watch may have missed changes at any revision.
+"""Stands in for a watch's starting revision if a proxy does not report that. The watch may then have missed changes at
+any revision.
 """
 
 
@@ -67,7 +65,6 @@ class KeyWatch:
         self._starts = 0
 
     def start_request(self) -> bytes:
-        """Return the etcd message that starts this watch."""
         self._starts += 1
         return watch(self.id, self.keys, 0 if self._starts_from_now else self.revision, self.deletes_only)
 
@@ -83,14 +80,11 @@ class KeyWatch:
         return self.deletes_only and self._starts == 1
 
     def on_started(self, revision: int) -> None:
-        """Process etcd's message that the watch has started."""
-        # Events may have been missed if the watch was restarted, or if it began at a later revision than requested. In
-        # that case, call `self.callback(None)` to tell the watch's owner to read the keys again.
+        # Events may have been missed if the watch was restarted, or began at a later revision than requested.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
         if missed:
-            # An etcd watch can silently skip changes from before it started (etcd-io/etcd#18089). So count on it to
-            # report every change only after `revision`, at which it started.
+            # A watch can silently skip changes from before it started (etcd-io/etcd#18089).
             self.complete_from = revision or MAX_REVISION
         if from_now or not self.revision:
             self.revision = max(self.revision, revision + 1)
@@ -100,18 +94,14 @@ class KeyWatch:
             self.callback(None)
 
     def on_events(self, events: list[WatchEvent], revision: int) -> None:
-        """Pass the ``events`` that etcd has reported for this watch to its callback, skipping those from before the
-        watch began. Record that it has now seen everything up to ``revision``.
-        """
+        """Pass the events on, except those from before the watch began, and resume after ``revision`` next time."""
         self.revision = revision + 1
         if new := [event for event in events if event.kv.changed >= self._first]:
             self.callback(new)
 
 
 class KeyWatches:
-    """All watches of one client on etcd keys."""
-
-    # The watches share a connection, and restart after a reconnect.
+    """All watches of one client. They share a connection, and restart after a reconnect."""
 
     def __init__(self, calls: AsyncEtcdCalls, loop: asyncio.AbstractEventLoop) -> None:
         self._calls = calls
@@ -128,10 +118,7 @@ class KeyWatches:
         return self._call is not None
 
     def add(self, keys: KeyRange, revision: int, callback: WatchCallback, *, deletes_only: bool = False) -> KeyWatch:
-        """Start to watch the etcd key range ``keys`` from ``revision`` on, and return the watch. Changes
-        are passed to ``callback``.
-        """
-        # If `revision` is 0, only new changes are reported. `callback` gets None if events may have been missed.
+        """Start and return a watch from ``revision`` on, or from now on if that is 0."""
         new = KeyWatch(next(self._ids), keys, revision, callback, deletes_only, self._loop.create_future())
         self._watches[new.id] = new
         if self._task is None:
@@ -141,19 +128,15 @@ class KeyWatches:
         return new
 
     def remove(self, watch: KeyWatch) -> None:
-        """Stop watching a range of etcd keys."""
         if self._watches.pop(watch.id, None):
             self._send(lambda: unwatch(watch.id))
 
     def _send(self, message: Callable[[], bytes]) -> None:
-        """Send a message that starts or ends a watch on etcd keys."""
         if self._connection is not None and self._call is not None:
             self._connection.send(self._call, message())
 
     def follow_member(self) -> None:
-        """Close the connection for watches if the client has switched to another etcd server, so that the
-        watches move to that server, too.
-        """
+        """Close the connection if the client has switched to another member, so that the watches move there too."""
         if self._connection is not None and self._connection.member != self._calls.members.current:
             self._connection.close()
 
@@ -221,9 +204,7 @@ class KeyWatches:
             watch.on_events(response.events, response.revision)
 
     def _restart(self, watch: KeyWatch) -> None:
-        """Restart a watch from the current revision, because etcd has compacted away or lost the revisions
-        that the watch needed.
-        """
+        """Restart a watch from the current revision, because etcd has compacted or lost those that it needed."""
         old_id = watch.id
         self._send(lambda: unwatch(old_id))
         del self._watches[old_id]
@@ -235,9 +216,7 @@ class KeyWatches:
             self._send(watch.start_request)
 
     def _fail(self, reason: str) -> None:
-        """Handle etcd's refusal of a watch by closing the connection, so that all watches are
-        set up again on a new one.
-        """
+        """Close the connection after etcd has refused a watch, so that all watches start again on a new one."""
         self._error = Unavailable(f"etcd refused a watch: {reason or 'no reason given'}")
         self._calls.members.login = b""
         if self._connection is not None:
