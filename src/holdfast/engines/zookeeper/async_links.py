@@ -1,7 +1,4 @@
-"""An asyncio client's connection to ZooKeeper.
-
-The code that it shares with the blocking client is in the module `links`.
-"""
+"""The link to ZooKeeper for asyncio. What it shares with the blocking one is in `links`."""
 
 from __future__ import annotations
 

@@ -1,11 +1,8 @@
-"""Reads and writes cells in ZooKeeper. A cell is a stored value, plus optional key-value entries, that only
-a lock's holder may write.
+"""Cells in ZooKeeper.
 
-Each cell is a znode that contains a header. The header has the format version, the permitted writer with
-its fencing token, the value's version, and the id and result of the last write. The value and each entry
-are stored in child znodes.
-
-Every write is one transaction. It succeeds only if nobody has changed the header since it was read.
+A cell is a znode that contains a header: the layout, the fence, the version, and the id and result of the last put. The
+value and each entry are child znodes. Every write is one transaction, which succeeds only if the header is unchanged
+since it was read.
 """
 
 from __future__ import annotations
@@ -49,29 +46,19 @@ VALUE = "v"
 ENTRY = "e!"
 
 CHANGE_BYTES = 150
-"""The estimated overhead, in bytes, of one key-value update in a ZooKeeper request. The sizes of the update's path, key
-and value are counted separately.
-"""
+"""The estimated overhead of one change in a request, without its path, key and value."""
 
 
 _CHANGED_MEANWHILE = (BadVersionError, NoNodeError, NodeExistsError, NotEmptyError)
 
 
 class CellOperations:
-    """Reads and writes cells (stored values) in ZooKeeper."""
-
-    # Most methods are generators: they yield requests to ZooKeeper, and are sent the replies.
+    """The operations on cells."""
 
     def __init__(self, state: SessionState) -> None:
         self.state = state
 
     def open(self, cell: str, fence: Fence) -> Operation[CellReply]:
-        """Make a lock holder the only client that may write the value named ``cell``. Return the
-        current value and its version.
-
-        ``fence`` contains the holder's fencing token. From now on, writes by earlier holders are refused. An empty
-        record is created if none exists.
-        """
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             _, found, value = yield [state.sync, GetData(base, None), GetData(f"{base}/{VALUE}", None)]
@@ -90,16 +77,6 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to ``cell``, a record in ZooKeeper that only a lock's holder may write. A record has one main value and
-        any number of key-value entries.
-
-        - ``fence``: the caller's lock and fencing token, which it registered earlier by opening the record. The write
-          is refused if a newer lock holder has opened the record since.
-        - ``version``: the expected version. The write is refused if the stored one differs.
-        - ``op_id``: a unique id that makes it safe to retry the write.
-        - ``value``: the new main value, or None to keep the old one.
-        - ``changes``: the updates to the entries.
-        """
         state, base = self.state, self.state.cell_path(cell)
         value_path = f"{base}/{VALUE}"
         paths = {change.key: _entry(base, change.key) for change in changes}
@@ -128,12 +105,6 @@ class CellOperations:
         raise _changed_too_often(cell)
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
-        """Return a consistent snapshot of the record named ``cell``, which has one main value and any
-        number of key-value entries.
-
-        ``keys`` names the entries to read, or is None for all of them. The main value is included only
-        if ``with_value`` is true.
-        """
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             wanted = keys
@@ -150,8 +121,7 @@ class CellOperations:
             _, before, value, *found, after = yield [state.sync, header_request, read_value, *entries, header_request]
             head = self._head(before)
             if head != self._head(after):
-                # The header was read before and after the data. If it differs, another client has written in between
-                # and the replies may be inconsistent, so retry.
+                # Another client has written in between, so the replies may be inconsistent.
                 continue
             if head is None:
                 return CellSnapshot()
@@ -165,8 +135,7 @@ class CellOperations:
         raise _changed_too_often(cell)
 
     def drop(self, cell: str) -> Operation[bool]:
-        """Delete the ZooKeeper nodes of a cell (a stored value with keyed entries), including all its entries.
-        Return whether the cell existed.
+        """Delete a cell, and return whether it existed.
 
         A cell that is too large for one transaction is deleted in several, and a read between them sees a part of it.
         """

@@ -33,9 +33,7 @@ CLOSED_STATES = _client.CLOSED_STATES
 log = get_logger("holdfast.zookeeper")
 
 CONNECT_S = 2.0
-"""The timeout, in seconds, for connecting to one ZooKeeper server. It is short, so that the client can try the next
-server before its session expires.
-"""
+"""The timeout for connecting to one server. It is short, so that the next can be tried before the session expires."""
 
 _HAS_POLL = hasattr(select, "poll")
 
@@ -61,11 +59,7 @@ class _ImmediateQueue:
 
 
 class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
-    """A kazoo handler: the object that a KazooClient uses to start its connection thread, open
-    sockets and run callbacks.
-
-    Unlike kazoo's own handlers, this one uses only a single thread.
-    """
+    """A kazoo handler that, unlike kazoo's own, uses only a single thread."""
 
     queue_impl: ClassVar[Any] = _ImmediateQueue
     thread: threading.Thread | None = None
@@ -101,8 +95,7 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
     def select(self, reads: Any, writes: Any, excepts: Any, timeout: float | None = None) -> Any:
         for sock in reads:
-            # The operating system's poll does not see data that was already read into the socket object's
-            # buffer, so check that first.
+            # poll does not see data that is already in the socket object's buffer.
             if isinstance(sock, (BufferedSocket, ssl.SSLSocket)) and sock.pending():
                 return [sock], [], []
         if not _HAS_POLL:
@@ -119,8 +112,7 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
 class _Client(_client.KazooClient):  # type: ignore[misc]
     def _session_callback(self, state: Any) -> None:
-        # The ZooKeeper session is changing state, for example because the connection was lost. Block socket writes
-        # before kazoo handles that. A request sent any later would never get a reply.
+        # Stop writes before kazoo handles the change of state. A request sent any later would never get a reply.
         self._connection.stop_writing()
         base: Any = super()
         base._session_callback(state)
@@ -143,8 +135,7 @@ _log.addFilter(_LogFilter())
 
 
 def new_client(target: ZooKeeperTarget) -> Any:
-    """Return a new KazooClient, which is not connected yet."""
-    # With `max_tries=-1` below, the client never stops trying to reconnect after it loses its connection.
+    """Return a new KazooClient. It is not connected yet, and never stops trying to reconnect."""
     client = _Client(
         hosts=target.hosts + target.chroot,
         timeout=target.session_timeout_s,

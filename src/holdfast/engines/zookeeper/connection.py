@@ -79,38 +79,35 @@ class BufferedSocket:
 
 
 class _SocketWrite:
-    """The progress of one socket write that sends a batch of requests to ZooKeeper."""
-
-    # This object tracks the progress of the write, so that a signal handler which interrupts the write can finish it.
+    """The progress of one socket write, kept so that a signal handler which interrupts the write can finish it."""
 
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # `entries` lets kazoo match ZooKeeper's replies to our requests. A signal handler may rerun the sending code.
-        # By then the iterator has dropped the entries already read, so kazoo never gets one twice.
+        # kazoo matches replies by these entries. As an iterator, they reach it only once even if a signal handler
+        # reruns the sending code.
         self.entries = iter(entries)
         self.data = data
-        # `map` is lazy: the first iteration calls `send(data)`, and later ones do nothing. So `data` is never sent
-        # twice, even if a signal handler reruns the sending code.
+        # For the same reason, `map` calls `send(data)` only at the first iteration.
         self.sending = map(send, (data,))
-        # After the send, this list holds one number: how many bytes the socket accepted. It stays empty if
-        # the socket is full or broken.
+        # After the send, this has the number of bytes accepted. It stays empty if the socket is full or broken.
         self.sent: list[int] = []
         self.xid = xid
 
 
 class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
-    """A connection of a KazooClient on which any thread can send requests."""
+    """A connection of a KazooClient on which any thread can send requests.
 
-    # If a server accepts the connection but does not reply, the next server is tried after `first_timeout_s`. This time
-    # doubles with each attempt.
+    If a server accepts the connection but does not reply, the next server is tried after `first_timeout_s`. This time
+    doubles with each attempt.
+    """
 
     client: Any
     first_timeout_s = 1.0
     granted_s = 0.0  # the session timeout that the server has granted
     _timeout_s = 0.0  # how long the next attempt to connect may take
     _servers = 0
-    # This counts the consecutive times that a server closed the connection without answering.
+    # How many times in a row a server closed the connection without answering.
     _refusals = 0
     _socket: Any
     _read_sock: Any
@@ -122,33 +119,28 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base.__init__(*args, **options)
         self._writing = threading.RLock()
         self._open = False  # whether threads may write to the socket
-        self._unsent = b""  # These bytes remain from the last write, because the socket has not accepted them yet.
+        self._unsent = b""  # what the socket has not accepted of the last write
         self._write_begun: _SocketWrite | None = None
-        # A signal handler may send requests, say to release a lock, while we are encoding ours. It uses up the request
-        # ids that we chose. This flag tells us to encode again with new ids.
+        # A signal handler that sends while we encode uses up our request ids. We then encode again.
         self._was_interrupted = False
 
     def post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
-        """Send ``requests`` to ZooKeeper in the given order, without waiting for the replies. Each request is paired
-        with the object that will receive its reply.
-        """
+        """Send the requests in order, without waiting for the replies."""
         lock: Any = self._writing
         if lock._is_owned():  # a signal handler or finalizer has interrupted this thread
             self._finish_write()
             self._was_interrupted = True
             while lock._is_owned():
-                # We are in a signal handler, and the interrupted code holds the socket's mutex, `lock`. That code
-                # cannot continue until we return. Release the mutex for it, or kazoo's I/O thread could never
-                # receive the reply that we need.
+                # The interrupted code cannot continue until we return. Release its mutex, or kazoo's I/O thread could
+                # never receive the reply that we need.
                 lock.release()
         while not self._post(requests):
             pass
 
     def _post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
-        """Send ``requests`` to ZooKeeper, or queue them if the socket is busy.
+        """Send the requests, or queue them if the socket is busy.
 
-        Return False if a signal handler interrupted this call to send requests of its own. Nothing from ``requests``
-        was sent in that case, and the caller must try again.
+        Return False, with nothing sent, if a signal handler interrupted this call to send requests of its own.
         """
         lock: Any = self._writing
         try:
@@ -168,7 +160,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
                 lock.release()
 
     def _wake(self, count: int) -> None:
-        """Wake kazoo's I/O thread for this connection, and tell it that ``count`` requests are waiting to be sent."""
+        """Wake kazoo's I/O thread for ``count`` queued requests."""
         # If the wake-up socket's buffer is full, the thread has unread bytes and will wake up anyway.
         with contextlib.suppress(BlockingIOError):
             self._write_sock.send(b"\0" * count)  # kazoo's I/O thread consumes one byte for each queued request
@@ -180,8 +172,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         # call and use the connection unnoticed.
         if self._was_interrupted:
             return False
-        # Record this socket write as in progress. If a signal handler now interrupts us and uses the same
-        # connection, it will finish our write before starting its own.
+        # A signal handler that interrupts us from now on finishes this write before it starts its own.
         self._write_begun = write
         self._finish_write()
         return True
@@ -207,13 +198,10 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             write.sent.extend(write.sending)
         unsent = write.data[sum(write.sent) :]
         if self._write_begun is write:
-            # Mark this socket write as finished. The `if` skips this when a signal handler has interrupted us and
-            # finished the write already.
             self._write_begun, self._unsent, self._xid = None, unsent, write.xid
 
     def stop_writing(self) -> None:
-        """Stop sending on this socket."""
-        # Requests made after this call are held until kazoo has reconnected.
+        """Stop sending on this socket. Later requests are held until kazoo has reconnected."""
         with self._writing:
             self._open = False
             self._unsent = b""
@@ -228,8 +216,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base: Any = super()
         timeouts = base._connect(host, hostip, port)
         with self._writing:
-            # Without TLS, any thread may write to the socket. With TLS, only kazoo's I/O thread may, because a TLS
-            # socket is not thread-safe. The flag `_open` is True in the first case.
+            # A TLS socket is not thread-safe, so only kazoo's I/O thread may write to it.
             self._open = type(self._socket) is BufferedSocket
         return timeouts
 

@@ -1,12 +1,12 @@
-"""The ZooKeeper engine for locks and other shared state.
+"""The ZooKeeper engine.
 
-Each lock request is an ephemeral znode. A waiting request watches the znodes of the requests that block it.
+A claim is an ephemeral znode. A waiter watches the znodes of the claims that block it.
 
-A znode has no TTL of its own. ZooKeeper deletes it when the client's session ends, and only the clock of ZooKeeper's
-leader decides when that is. A client therefore opens a separate session for each lease TTL that it uses.
+A znode has no TTL. ZooKeeper deletes it when the client's session ends, by the clock of ZooKeeper's leader. A client
+therefore opens a session for each TTL that it uses.
 
-To renew a lease, the client has ZooKeeper's leader confirm that the session is still alive. The client's heartbeats may
-reach the leader late. To allow for that, the session timeout is longer than the lease's TTL.
+To renew a lease, the client has the leader confirm that the session is alive. Heartbeats may reach the leader late, so
+the session timeout is longer than the TTL.
 """
 
 from __future__ import annotations
@@ -26,18 +26,14 @@ from .state import Operation, SessionState
 from .target import MIN_TTL_S, target_at, target_of
 
 RENEW_BATCH = 100
-"""The maximum number of locks to renew in one batch of requests to ZooKeeper."""
 
 MAX_VALUE_BYTES = 500_000
 MAX_PUT_BYTES = 1_040_000
-"""The maximum total size, in bytes, of one write to a stored value.
-
-A write is sent as a single request, and by default ZooKeeper accepts only requests below 1 MiB (jute.maxbuffer).
-"""
+"""A put is a single request, and by default ZooKeeper accepts only requests below 1 MiB (jute.maxbuffer)."""
 
 
 class ZooKeeperEngine:
-    """Locks and other shared state in a ZooKeeper ensemble.
+    """The engine for a ZooKeeper ensemble.
 
     ``target`` is a URL or a KazooClient. Only the settings of that client are used, not its connection.
     """
@@ -68,9 +64,6 @@ class ZooKeeperEngine:
 
     def async_link(self) -> AsyncLink:
         return AsyncZooKeeperLink(self.target, self.namespace)
-
-    # The following methods do no I/O. Each returns a `Request` that wraps a function to be called later. That function
-    # takes `link`, the client's connection to ZooKeeper, and returns a generator of the messages to send.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping(link.state))

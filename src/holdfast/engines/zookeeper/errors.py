@@ -12,20 +12,14 @@ exceptions: Any = import_module("kazoo.exceptions")  # kazoo has no type annotat
 
 
 def checked(reply: Any, target: ZooKeeperTarget, wrote: bool) -> Any:
-    """Return ``reply``, the result of a ZooKeeper request. If it is an exception, raise the
-    corresponding holdfast error instead.
-    """
-    # `wrote` says whether the request may have changed something.
+    """Return ``reply``, or raise the error that `refused` makes of it if it is an exception."""
     if isinstance(reply, Exception):
         raise refused(reply, target, wrote)
     return reply
 
 
 def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastError:
-    """Convert ``error``, an exception from the ZooKeeper client library kazoo, to the matching
-    holdfast exception, and return it.
-    """
-    # `wrote` says whether the request may have changed something.
+    """Return holdfast's error for one of kazoo. ``wrote`` says whether the request may have changed something."""
     if isinstance(error, HoldfastError):
         return error
     kind = type(error).__name__

@@ -38,10 +38,7 @@ MNTR = (
 
 
 class _ObserverSession(ZooKeeperSession):
-    """A ZooKeeper session with which ``holdfast doctor`` inspects the servers. It is not used for locks."""
-
-    # Unlike a normal session, this one accepts whatever session timeout the server grants, and
-    # creates no ZooKeeper nodes.
+    """The session of ``holdfast doctor``. It accepts any session timeout that is granted, and creates no znodes."""
 
     granted_s = 0.0
 
@@ -100,7 +97,7 @@ def _chroot_exists(link: Any) -> Operation[bool]:
 
 
 def _check_access(link: Any) -> Operation[None]:
-    """Raise `Misuse` if the ZooKeeper user that ``link`` is connected as may not read holdfast's data."""
+    """Raise `Misuse` if the link's user may not read holdfast's data."""
     (reply,) = yield [GetData(f"{link.state.space}/t", None)]
     if not isinstance(reply, NoNodeError):
         link.state.checked(reply, wrote=False)
@@ -108,9 +105,6 @@ def _check_access(link: Any) -> Operation[None]:
 
 _CHECK_ACCESS: Request[None] = Request("look", _check_access, lambda result: result)
 _CHROOT_EXISTS: Request[bool] = Request("look", _chroot_exists, bool)
-
-
-# The following functions query the individual servers of the ensemble.
 
 
 def _ask_server(host: str, tls: bool, timeout_s: float) -> NodeFacts:
@@ -175,10 +169,7 @@ def _address(host: str) -> tuple[str, int]:
 
 
 def _ask_admin_server(host: str, facts: dict[str, str], unread: dict[str, str], timeout_s: float) -> None:
-    """Query ZooKeeper's HTTP admin server, and add the settings that only it reports, such
-    as forceSync, to ``facts``.
-    """
-    # If the admin server cannot be queried, record why in `unread`, the dict of settings that could not be read.
+    """Add the settings that the HTTP admin server reports to ``facts``, or the reason for a failure to ``unread``."""
     try:
         config = _ask_admin(host, "configuration", timeout_s)
         if str(config.get("client_port", "")) != host.rpartition(":")[2]:

@@ -1,10 +1,10 @@
-"""A blocking client's connection to ZooKeeper, and the base class that it shares with the asyncio version.
+"""The blocking link to ZooKeeper, and the base class that it shares with the one for asyncio.
 
-All requests of a session use one socket. A batch of requests is sent in one write, and the caller is
-woken once for all the replies.
+All requests of a session use one socket. A batch of requests is sent in one write, and the caller is woken once for all
+the replies.
 
-When a ZooKeeper session expires, all its locks are released together. Each lease TTL therefore needs its own session.
-The main connection serves the default ``ttl_s``, and opens a further connection for every other TTL.
+All claims of a session expire together, so each TTL needs its own session. The main link serves the default ``ttl_s``,
+and opens a further link for every other TTL.
 """
 
 from __future__ import annotations
@@ -33,13 +33,8 @@ T = TypeVar("T")
 
 
 class ClaimOperation(NamedTuple):
-    """An operation on a lock in ZooKeeper, such as acquiring or releasing it.
+    """An operation on a claim. It runs in the session for ``ttl_s``, or if that is 0, in the claim's own."""
 
-    A client opens a separate ZooKeeper session for each lock TTL. The operation runs in the session for ``ttl_s``. If
-    ``ttl_s`` is 0, it runs in the session that made the lock request ``claim_id``.
-    """
-
-    # `start` is called with a connection. It returns a generator of the messages to send to ZooKeeper.
     start: Callable[[Any], Operation[Any]]
     turnstile: Turnstile
     claim_id: str
@@ -57,10 +52,7 @@ class ZooKeeperOperations(ParallelOperations):
         super().__init__(request.body(link) for request in requests)
 
     def fail(self, error: Callable[[bool], HoldfastError]) -> None:
-        """Abort the unfinished ZooKeeper operations of this batch, and give each an exception as its result.
-
-        ``error(wrote)`` builds each exception. ``wrote`` says whether that operation has sent a write to ZooKeeper.
-        """
+        """Abort the unfinished operations. The result of each is ``error(wrote)``, by whether it has sent a write."""
         for index, _ in self._counts:
             self.results[index] = error(self._wrote[index])
             self._operations[index].close()
@@ -72,7 +64,7 @@ class ZooKeeperOperations(ParallelOperations):
 
 
 class ZooKeeperLinkBase:
-    """The common base class of a client's blocking and asynchronous connections to ZooKeeper."""
+    """What both links to ZooKeeper share."""
 
     lifeline = None
     session_type = ZooKeeperSession
@@ -85,8 +77,7 @@ class ZooKeeperLinkBase:
         self.cells = CellOperations(self.state)
         self._namespace = namespace
         self._ttl_s = target.ttl_s
-        # The extra connections for locks with a non-default TTL, one per TTL. Each TTL needs its own ZooKeeper session,
-        # because all locks of a session expire together.
+        # The links for other TTLs, by whole seconds.
         self._others: dict[int, Self] = {}
         self._closed = False
 
@@ -95,10 +86,7 @@ class ZooKeeperLinkBase:
         return self.state.inbox
 
     def _link_for(self, request: Request[Any]) -> Self:
-        """Return the link (connection to ZooKeeper) on which to send ``request``.
-
-        A ZooKeeper session has a single timeout, so the client keeps a separate link for each lock TTL that it uses.
-        """
+        """Return the link whose session ``request`` belongs in."""
         claims = request.body
         if not isinstance(claims, ClaimOperation) or claims.ttl_s == self._ttl_s:
             return self
@@ -111,11 +99,7 @@ class ZooKeeperLinkBase:
         return self
 
     def _link_with_ttl(self, ttl_s: float) -> Self:
-        """Return the connection whose ZooKeeper session timeout matches the lease length
-        ``ttl_s``, creating it if necessary.
-        """
-        # Each distinct TTL needs its own ZooKeeper session. Round `ttl_s` up to whole seconds, so
-        # that similar TTLs share one.
+        """Return or create the link for ``ttl_s``. TTLs are rounded up, so that similar ones share a link."""
         if self._ttl_s - 1 < ttl_s <= self._ttl_s:
             return self
         length_s = math.ceil(ttl_s)
@@ -123,12 +107,10 @@ class ZooKeeperLinkBase:
             link = self._others.get(length_s)
             if link is None:
                 if self._closed:
-                    # The client has been closed, so do not open a new ZooKeeper session. Return this closed connection,
-                    # which will reject the caller's request.
+                    # This closed link will refuse the request.
                     return self
                 new = type(self)(self.session.target.with_ttl(length_s), self._namespace)
-                # Use `setdefault`, because a signal handler may have created a connection for
-                # the same TTL in the meantime.
+                # A signal handler may have created a link for the same TTL in the meantime.
                 link = self._others.setdefault(length_s, new)
                 if self.state.deliver is not None:
                     link._listen(self.state.deliver, self.watcher.resync)
@@ -151,9 +133,6 @@ class ZooKeeperLinkBase:
             thread.join()
 
     def _listen(self, deliver: Deliver, resync: Callable[[], None]) -> bool:
-        """Register ``deliver`` to be called with each notification about a lock, and ``resync`` to be called when
-        notifications may have been missed. Return True if no callbacks were registered before.
-        """
         if self.session.closed:
             raise Misuse("this client is closed")
         new = self.state.deliver is None

@@ -1,4 +1,4 @@
-"""Lists the locks, elections and groups that exist in ZooKeeper, and reads who holds or waits for each of them."""
+"""Lists the turnstiles that are in use on ZooKeeper, and reads their claims."""
 
 from __future__ import annotations
 
@@ -21,9 +21,6 @@ PAGE = 500
 
 
 def look(state: SessionState, turnstile: Turnstile) -> Operation[Snapshot]:
-    """Read the queue of a lock from ZooKeeper, and return a snapshot of the clients that
-    hold the lock or wait for it.
-    """
     parent = state.turnstile_path(turnstile.address)
     queue = yield from read_queue(parent, state)
     claims = queue.claims
@@ -54,10 +51,7 @@ def _view(claim: QueuedClaim, admitted: bool, content: Any, now: float) -> Claim
 
 
 def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """List the locks, elections and groups of clients that are in use on ZooKeeper, sorted by full name.
-
-    A full name looks like ``lock:invoice``. Only those that start with ``prefix`` are listed.
-    """
+    """Return the turnstiles that have claims and whose address starts with ``prefix``, sorted by address."""
     all_addresses = yield from _read_addresses(state)
     addresses = [address for address in all_addresses if address.startswith(prefix)]
     found: list[Turnstile] = []
@@ -68,18 +62,16 @@ def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turn
 
 
 def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
-    """Return one page of a listing of the locks, elections and groups on ZooKeeper.
+    """Return a page of the turnstiles whose name or address starts with ``prefix``.
 
-    ``prefix`` filters them by name or by full address. For example, both ``inv`` and ``lock:inv`` match the lock
-    ``invoice``. ``start`` is '' for the first page, and after that the previous page's ``next`` attribute.
+    ``start`` is '' for the first page, and then the previous page's ``next``.
     """
-    # Keep the cached list of locks in a local variable, because a concurrent call may replace `state.addresses`.
+    # A concurrent call may replace `state.addresses`.
     addresses = state.addresses
     if not start or not addresses:
         addresses = yield from _read_addresses(state)
     page, next_start = names_after(addresses, start, PAGE)
-    # ZooKeeper can only return all lock names at once, but our caller gets them page by page. So
-    # cache them until the last page.
+    # ZooKeeper can only return all names at once, so they are cached until the last page.
     state.addresses = addresses if next_start else []
     queues = yield from _read_queues(state, [address for address in page if is_named(address, prefix)])
     found = [

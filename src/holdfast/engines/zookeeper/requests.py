@@ -35,9 +35,7 @@ class CreateContainer(Create2):  # type: ignore[misc, valid-type]
 
 
 class GetChildren(serialization.GetChildren):  # type: ignore[misc]
-    """A ZooKeeper request that lists the names of a znode's children."""
-
-    # This subclass replaces kazoo's code for decoding the reply with a faster version.
+    """kazoo's request for the names of a znode's children, with faster decoding."""
 
     @classmethod
     def deserialize(cls, data: bytes, offset: int) -> list[str]:
@@ -61,12 +59,10 @@ def writes(requests: Sequence[Any]) -> bool:
 
 
 class RequestBatch:
-    """A collector for the replies to a batch of ZooKeeper requests. Once all have arrived, it passes them to the
-    callback ``done`` as one list.
-    """
+    """A collector that passes the replies to ``done`` as one list, once all have arrived.
 
-    # Normally, the connection's I/O thread calls `done`. If the ZooKeeper session has ended, the thread that sent
-    # the batch calls it instead.
+    The connection's I/O thread calls ``done``, or the sending thread if the session has ended.
+    """
 
     __slots__ = ("_arrived", "_done", "replies")
 
@@ -76,25 +72,18 @@ class RequestBatch:
         self._done = done
 
     def put(self, index: int, reply: Any) -> None:
-        """Store the reply to request number ``index`` of this batch. Once all replies have arrived, pass them to the
-        callback that was given to the constructor.
-        """
         self.replies[index] = reply
         if next(self._arrived) == len(self.replies):
             self._done(self.replies)
 
 
 def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
-    """Send a batch of requests to ZooKeeper through the kazoo ``client``, in the given order,
-    without waiting for the replies.
-    """
-    # The callback `done` is called once, with the list of replies, when all have arrived. The reply to a failed
-    # request is an exception object.
+    """Send the requests in order, without waiting. ``done`` is called once, with a reply or an exception for each."""
     batch = RequestBatch(len(requests), done)
     slots = [(request, ReplySlot(batch.put, index)) for index, request in enumerate(requests)]
     if client.client_state in CLOSED_STATES:
         for request, slot in slots:
-            # The session has ended. Pass the request to kazoo anyway, to get kazoo's exception that says why it ended.
+            # kazoo's exception says why the session has ended.
             client._call(request, slot)
         return
     try:
@@ -105,10 +94,7 @@ def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]
 
 
 def step_results(reply: Any) -> list[Any]:
-    """Return the reply to a ZooKeeper transaction as a list, with one result for each step.
-
-    If ``reply`` is an exception for the request as a whole, the list contains only that exception.
-    """
+    """Return the result of each step of a transaction, or only the exception if it failed as a whole."""
     return reply if isinstance(reply, list) else [reply]  # pyright: ignore[reportUnknownVariableType]
 
 

@@ -24,9 +24,7 @@ from .target import ZooKeeperTarget, ttl_within
 log = get_logger("holdfast.zookeeper")
 
 CLOSE_S = 2.0
-"""The timeout, in seconds, for closing a ZooKeeper session. If the server does not answer in time, the
-session is left to expire.
-"""
+"""How long closing waits for the server. After that, the session is left to expire."""
 
 
 class ZooKeeperSession:
@@ -48,21 +46,20 @@ class ZooKeeperSession:
         self.closed = False
         self.client: Any = None
         self._lock = threading.RLock()
-        # This is the error that permanently prevents opening the session, or None if there is no such error.
+        # The error that permanently prevents opening the session, if any.
         self._error: HoldfastError | None = None
         self._preparing = False
         self._callbacks: list[Callable[[], None]] = []
-        # The time at which the client began to wait for the server, by sending a request. Further requests do not
-        # change it until a reply has arrived.
+        # When the first request since the last reply was sent.
         self._sent_at = 0.0
         self._received_at = 0.0
 
-    # The following methods open the ZooKeeper session.
-
     def connect(self, callback: Callable[[], None]) -> None:
-        """Open the ZooKeeper session, and call ``callback`` once it is open or cannot be opened."""
-        # An unreachable server is not a final failure. kazoo keeps trying to connect, and the
-        # callback is not called meanwhile.
+        """Open the ZooKeeper session, and call ``callback`` once it is open or cannot be opened.
+
+        An unreachable server is not a final failure. kazoo keeps trying to connect, and the callback is not called
+        meanwhile.
+        """
         with self._lock:
             if self.closed:
                 raise Misuse("this client is closed")
@@ -90,10 +87,9 @@ class ZooKeeperSession:
         )
 
     def _finish(self, error: HoldfastError | None = None) -> None:
-        """Finish an attempt to open the ZooKeeper session. Store ``error`` (None on success), and run the callbacks
-        that were passed to `connect`.
+        """End an attempt to open the session, and run the callbacks that were passed to `connect`.
 
-        If ``error`` is a `ConnectionError`, do neither: the callbacks stay registered for the next attempt.
+        After a `ConnectionError`, they stay registered for the next attempt.
         """
         with self._lock:
             self._preparing = False
@@ -105,15 +101,13 @@ class ZooKeeperSession:
             callback()
 
     def _on_state(self, client: Any, state: Any) -> None:
-        """Handle a change in the state of the ZooKeeper connection: connected, suspended or lost. This
-        is a kazoo state listener.
-        """
+        """Handle kazoo's report that the connection is connected, suspended or lost."""
         if client is not self.client:
             return
         if state == states.KazooState.CONNECTED:
             session_id = client.client_id[0]
             if self.state.session_id not in (0, session_id):
-                # ClickHouse Keeper may open a new session without saying so. All locks ended with the previous session.
+                # ClickHouse Keeper may open a new session without saying so.
                 self._lose_claims()
             self.state.session_id = session_id
             self._prepare()
@@ -128,25 +122,18 @@ class ZooKeeperSession:
                 self._finish(refused(exceptions.AuthFailedError(), self.target, False))
 
     def _lose_claims(self) -> None:
-        """Forget all locks that this client held or waited for, because its ZooKeeper session was lost.
-
-        Each holder and waiter gets a `GONE` notification, which says that it is no longer in the lock's queue.
-        """
         for own in self.state.end_session():
             self.state.notify(model.GONE, own.id)
 
     def _prepare(self) -> None:
-        """Run the checks for a new ZooKeeper session. ZooKeeper must have granted a long enough session timeout, and
-        holdfast's parent znodes must exist.
-        """
+        """Check that the granted session timeout is long enough, and create holdfast's parent znodes if needed."""
         self._preparing = True
         granted_s: float = self.client._connection.granted_s
         needed_s = self.target.session_timeout_s
         if granted_s < needed_s - 0.001:
             with self._lock:
                 client, self.client = self.client, None
-            # The server granted a shorter session timeout than the leases need, so close the session now. Otherwise it
-            # would stay open as long as the kazoo client exists.
+            # The session would otherwise stay open as long as the kazoo client exists.
             threading.Thread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True).start()
             self._finish(Misuse(
                 f"ZooKeeper at {self.target.where} allows a session timeout of {granted_s:g} s at most, but "
@@ -200,8 +187,7 @@ class ZooKeeperSession:
         send(self.client, requests, on_replies)
 
     def on_timeout(self) -> None:
-        """Reconnect if the connection has been silent for too long."""
-        # This method is called when a reply from ZooKeeper is overdue.
+        """Handle an overdue reply: reconnect if the connection has been silent for too long."""
         client = self.client
         silent = self._received_at < self._sent_at <= monotonic() - self.target.silence_s
         if silent and client is not None and client.connected:
@@ -212,8 +198,6 @@ class ZooKeeperSession:
         client = self.client
         if client is not None and client.connected and len(client.hosts) > 1:
             break_connection(client)
-
-    # The following methods end the ZooKeeper session, or drop it after a fork.
 
     def close(self) -> None:
         """Close the session. ZooKeeper then releases all locks of this client."""

@@ -21,10 +21,10 @@ MIN_TTL_S = 0.1
 
 @dataclass(frozen=True, slots=True)
 class ZooKeeperTarget:
-    """The addresses of a ZooKeeper ensemble, and the options for connecting to it."""
+    """The addresses of a ZooKeeper ensemble, and the options for connecting to it.
 
-    # `options` are arguments for a KazooClient, and include passwords. `session_timeout_s` is the default ZooKeeper
-    # session timeout. A lock ends with its session, so this timeout also determines the default lease length.
+    ``options`` are arguments for a KazooClient, and include passwords.
+    """
 
     hosts: str
     chroot: str
@@ -43,9 +43,7 @@ class ZooKeeperTarget:
         return bool(self.acl == security.OPEN_ACL_UNSAFE)
 
     def with_ttl(self, ttl_s: float) -> ZooKeeperTarget:
-        """Return a copy of these connection options, with a ZooKeeper session timeout that suits
-        leases of ``ttl_s`` seconds.
-        """
+        """Return a copy whose session timeout suits leases of ``ttl_s`` seconds."""
         return replace(self, session_timeout_s=session_for(ttl_s))
 
     @property
@@ -60,11 +58,9 @@ class ZooKeeperTarget:
 
     @property
     def identity(self) -> str:
-        """A string that identifies the ZooKeeper ensemble. It is equal for all clients that connect to
-        the same hosts and root path.
-        """
+        """A name of the ensemble that is equal for all clients with the same hosts and chroot."""
         hosts = sorted(self.hosts.split(","))
-        # A loopback address means a different server on each machine, so include this machine's name in that case.
+        # A loopback address is a different server on each machine.
         local = any(host.rpartition(":")[0] in ("localhost", "127.0.0.1", "[::1]") for host in hosts)
         return f"zookeeper:{platform.node() + ':' if local else ''}{','.join(hosts)}{self.chroot}"
 
@@ -126,9 +122,7 @@ def target_at(url: str) -> ZooKeeperTarget:
 
 
 def target_of(client: Any) -> ZooKeeperTarget:
-    """Extract the hosts, credentials and other settings from the KazooClient ``client``, so that holdfast can open its
-    own connections to the same ZooKeeper ensemble.
-    """
+    """Return the hosts, credentials and other settings of a KazooClient, for connections of holdfast's own."""
     names = ("keyfile", "keyfile_password", "certfile", "ca", "use_ssl", "verify_certs", "check_hostname")
     options = {name: getattr(client, name) for name in names}
     options |= {"auth_data": list(client.auth_data), "randomize_hosts": client.randomize_hosts}

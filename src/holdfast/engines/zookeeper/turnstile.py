@@ -1,10 +1,9 @@
-"""The operations on lock queues in ZooKeeper: joining a queue, leaving it, and renewing leases.
+"""Turnstiles in ZooKeeper.
 
-Each queue entry is an ephemeral sequential znode. ZooKeeper therefore puts the entries in order, and deletes
-them when their session ends.
+A claim is an ephemeral sequential znode, so ZooKeeper orders the claims, and deletes them when their session ends.
 
-To join a queue, a client creates its entry and then lists the queue. It sends both requests at once to save a round
-trip. That is safe because ZooKeeper executes the requests of a session in order.
+To enter, a client creates its znode and lists the queue in one round trip. That is safe because ZooKeeper executes the
+requests of a session in order.
 """
 
 from __future__ import annotations
@@ -42,51 +41,33 @@ from .state import Operation, OwnClaim, SessionState
 from .watcher import ClaimWatcher
 
 TRIES = 8
-"""The maximum number of attempts for an operation on a lock's queue. An attempt fails if another client changes the
-queue's znodes at the same time.
-"""
+"""The most attempts for an operation. One fails if another client changes the queue at the same time."""
 
 
 def queue_of(children: Any, state: SessionState) -> ClaimQueue:
-    """Parse the list of a ZooKeeper node's children into the queue of a lock."""
     return ClaimQueue() if isinstance(children, NoNodeError) else ClaimQueue(state.checked(children, wrote=False))
 
 
 def read_queue(parent: str, state: SessionState) -> Operation[ClaimQueue]:
-    """Read the queue of a lock from ZooKeeper, where its entries are the children of the
-    node at the path ``parent``.
-    """
     synced, children = yield [state.sync, GetChildren(parent, None)]
     state.checked(synced, wrote=False)
     return queue_of(children, state)
 
 
 class TurnstileOperations:
-    """An implementation of distributed locks on ZooKeeper. Its methods join a lock's queue, leave
-    that queue, and renew leases.
-    """
-
-    # Most methods are generators: they yield requests to ZooKeeper, and are sent the replies.
+    """The operations of one link on turnstiles."""
 
     def __init__(self, session: ZooKeeperSession, watcher: ClaimWatcher) -> None:
         self.state = session.state
         self._session = session
         self._watcher = watcher
 
-    # The following methods add this client to the queue of a lock.
-
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
-        """Add the lock request ``claim`` to the queue of the lock ``turnstile``, and return the request's status.
-
-        The status says, for example, whether the client now holds the lock or has to wait. With ``nowait``, a new
-        request does not stay in the queue if the lock is taken. Its status is then ``BUSY``.
-        """
         state = self.state
         for _ in range(TRIES):
             own = state.own_claim(turnstile, claim.id)
             if own is not None and own.leaving:
-                # An earlier attempt to remove this request from the lock's queue got no reply. Finish the removal
-                # before queueing the request anew.
+                # An earlier deletion got no reply. Finish it before entering anew.
                 yield from self._delete(own)
                 continue
             if own is None and (nowait or (turnstile.address, claim.id) in state.unanswered):
@@ -112,21 +93,19 @@ class TurnstileOperations:
         )
 
     def _may_fit(self, turnstile: Turnstile, claim: Claim, queue: ClaimQueue) -> Operation[bool]:
-        """Return whether the lock request ``claim`` could be granted without waiting, given
-        the lock's current ``queue``.
-        """
+        """Return whether ``claim`` could be admitted at once. If not, tell the holders that the turnstile is wanted."""
         if len(queue):
             rule.check_capacity(turnstile, queue.capacity_of(turnstile))
         if queue.fits(claim.weight, turnstile.capacity):
             return True
-        # The lock is taken. Let its holders know that another client wanted it.
         yield from self._mark_wanted(self.state.turnstile_path(turnstile.address), queue)
         return False
 
     def _create(self, turnstile: Turnstile, claim: Claim) -> Operation[tuple[OwnClaim, ClaimQueue] | None]:
-        """Add an entry to the queue of a lock. Return the entry and the queue."""
-        # ZooKeeper deletes the node of an empty queue automatically. If it has just done so, this returns None, and
-        # the caller must try again.
+        """Create a claim, and return it with the queue.
+
+        Return None if ZooKeeper has just deleted the znode of the empty queue. The caller must then try again.
+        """
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         acl = state.target.acl
         state.unanswered.add((turnstile.address, claim.id))
@@ -151,13 +130,12 @@ class TurnstileOperations:
         try:
             return own, ClaimQueue(state.checked(children))
         except Misuse:
-            # `Misuse` means that an incompatible version of holdfast uses this lock. Delete the znode that this client
-            # has just added to the lock's queue.
+            # An incompatible version of holdfast uses this turnstile.
             yield from self._delete(own)
             raise
 
     def _check_container(self, replies: list[Any]) -> None:
-        """Raise `Unsupported` if ``replies`` show that the ZooKeeper server is too old to support container znodes."""
+        """Raise `Unsupported` if the server is too old for container znodes."""
         for reply in replies:
             if isinstance(reply, UnimplementedError):
                 self.state.checked(reply)
@@ -205,11 +183,7 @@ class TurnstileOperations:
         return own
 
     def _mark_wanted(self, parent: str, queue: ClaimQueue) -> Operation[None]:
-        """Tell the current holders of a lock that this client wants it. ``parent`` is the lock's path in ZooKeeper, and
-        ``queue`` lists its holders and waiters.
-        """
-        # Holders normally learn that their lock is wanted when a waiter appears in its queue. A client that does not
-        # wait leaves no entry there. So it creates a marker znode that means "someone wanted this lock".
+        """Tell the holders of a failed try-lock, which leaves no claim, by a mark."""
         admitted = queue.admitted
         if admitted and not queue.is_marked(last := queue.claim(admitted - 1)):
             (reply,) = yield [Create2(f"{parent}/{wanted_name(last)}", b"", self.state.target.acl, EPHEMERAL)]
@@ -221,18 +195,11 @@ class TurnstileOperations:
         if queue.orphans:
             self._session.exchange([Delete(f"{parent}/{name}", -1) for name in queue.orphans], ignore)
 
-    # The following methods remove a client from the queue of a lock.
-
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Operation[bool]:
-        """Release a lock or stop waiting for it, by deleting an entry from its queue. Return whether the entry existed.
-
-        ``turnstile`` is the lock, and ``claim_id`` is the id of the entry. If ``tombstone`` is true, the deletion is
-        recorded in ZooKeeper, so that a delayed request cannot add the entry again.
-        """
+        """Remove a claim, and return whether it was in the queue."""
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
-        # Check whether we are retrying the release of this lock. If so, a missing queue entry still counts as success,
-        # because our first try may have deleted it.
+        # On a retry, a missing claim counts as success, because the first try may have deleted it.
         existed = own is not None and own.leaving
         if own is not None and not tombstone and (yield from self._delete(own)):
             return True
@@ -242,9 +209,7 @@ class TurnstileOperations:
                 return earlier
             queued = queue.find(claim_id)
             if queued is not None and own is None and not tombstone:
-                # We are evicting another client from the lock's queue, so just delete its znode. Leave no
-                # "released" marker (tombstone): if that client later tries to release the lock, the marker
-                # would wrongly report success.
+                # This is an eviction. With a tombstone, the evicted client's release would wrongly report success.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
                 if isinstance(reply, NoNodeError):
                     continue
@@ -263,9 +228,7 @@ class TurnstileOperations:
         )
 
     def _delete(self, own: OwnClaim) -> Operation[bool]:
-        """Remove this client's request ``own`` from a lock's queue in ZooKeeper. Return
-        whether the request was there.
-        """
+        """Delete a claim's znode, and return whether it existed."""
         tried, own.leaving = own.leaving, True
         (reply,) = yield [self._delete_request(own)]
         results = step_results(reply)
@@ -274,30 +237,21 @@ class TurnstileOperations:
             for result in results:
                 self.state.checked(result)
         self.state.remove(own)
-        # Even if the ZooKeeper node is gone, report that it existed if this is a retry: an earlier attempt, whose reply
-        # was lost, may have deleted it.
+        # An earlier attempt, whose reply was lost, may have deleted it.
         return tried or not gone
 
     def _delete_request(self, own: OwnClaim) -> Any:
-        """Return the request that deletes this client's entry in the queue of a lock."""
-        # If others may be waiting, write to our znode just before deleting it. The next waiter takes the write to mean
-        # "the lock is yours now". After a plain delete, it would first have to re-read the queue.
+        # If others may be waiting, write to the znode just before deleting it. The write tells the next waiter that it
+        # is admitted. After a plain deletion, it would have to read the queue again.
         delete = Delete(own.path, -1)
         if not (own.admitted and own.waited):
             return delete
         return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
-        """Create a tombstone, a znode that marks the lock request ``claim_id`` as ended. Return False if a
-        concurrent change prevented that.
-
-        - ``parent``: the path of the lock.
-        - ``queued``: the request's own znode, if any. It is deleted in the same transaction.
-        - ``existed``: whether the request was in the lock's queue. The tombstone records this.
-        """
+        """Create a tombstone and delete ``queued`` in one transaction. Return False after a concurrent change."""
         state = self.state
-        # A late "acquire" message could put a cancelled request back in the lock's queue. The tombstone prevents that.
-        # It can be ephemeral, because ZooKeeper ignores messages from an ended session.
+        # The tombstone can be ephemeral, because ZooKeeper ignores requests from an ended session.
         tombstone = f"{parent}/{tombstone_name(claim_id, existed)}"
         steps: list[Any] = [Create(tombstone, b"", state.target.acl, EPHEMERAL)]
         if queued is not None:
@@ -318,19 +272,14 @@ class TurnstileOperations:
         return True
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
-        """Renew leases by confirming that the ZooKeeper session is alive. Return a dict from
-        each lease's id to its status.
-
-        ``items`` has one pair per lease: the lock, and this client's request for it.
-        """
+        """Renew leases by confirming that the session is alive. Return the status of each claim by its id."""
         state = self.state
         requests: dict[str, Any] = {}
         plan: list[tuple[Turnstile, Claim, OwnClaim | None, str]] = []
         for turnstile, claim in items:
             parent, own = state.turnstile_path(turnstile.address), state.own_claim(turnstile, claim.id)
             if own is not None and own.is_member and own.admitted:
-                # To confirm that a process is still a member of its group, check only its own znode. If each of n
-                # members listed the whole group instead, a round of renewals would cost O(n²).
+                # If each of n members listed the whole group, a round of renewals would cost O(n²).
                 path = own.path
                 requests[path] = Exists(path, None)
             else:
@@ -340,8 +289,7 @@ class TurnstileOperations:
                 else:
                     requests.setdefault(path, GetChildren(path, None))
             plan.append((turnstile, claim, own, path))
-        # Send ZooKeeper's `sync` request along with the reads, to find out whether the session has expired. Only the
-        # ensemble's leader knows that, and plain reads do not reach the leader.
+        # Only the leader knows whether the session has expired. `sync` reaches it, and plain reads do not.
         synced, *replies = yield [state.sync, *requests.values()]
         state.checked(synced, wrote=False)
         found = dict(zip(requests, replies, strict=True))

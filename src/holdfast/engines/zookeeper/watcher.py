@@ -1,10 +1,7 @@
-"""Turns ZooKeeper's watch events into notifications for a client.
+"""Turns ZooKeeper's watch events into signals.
 
-The client is notified when it gets a lock, when another client wants that lock, and when its own entry in the lock's
-queue disappears. It can also subscribe to all changes of a queue.
-
-All of this code runs in the connection's I/O thread, which must never block. A ZooKeeper watch fires only once. A
-waiting client watches only its own znode and those that block it, so a release wakes nobody needlessly.
+This code runs in the connection's I/O thread, which must never block. A watch fires only once. A waiter watches only
+its own znode and those that block it, so a release wakes nobody needlessly.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ class NodeWatch:
 
     def __init__(self, path: str, on_event: Callable[[NodeWatch, Any], None]) -> None:
         self.path = path
-        # When the watched znode is deleted, each of these lock requests must be checked: it may now have the lock.
+        # The claims to check when the znode is deleted.
         self.claims: set[OwnClaim] = set()
         self._on_event = on_event
 
@@ -38,50 +35,34 @@ class NodeWatch:
 
 
 class ClaimWatcher:
-    """A watcher that sets ZooKeeper watches on the locks that a client holds or waits for. It notifies the client when,
-    for example, a lock is granted or lost.
-    """
-
-    # The attribute `resync` is a callback that tells the client to re-read its locks whenever
-    # notifications may have been missed.
+    """The watcher of a link's claims and turnstiles. It calls ``resync`` whenever signals may have been missed."""
 
     def __init__(self, session: ZooKeeperSession) -> None:
         self.resync: Callable[[], None] = lambda: None
         self._session = session
         self._state = session.state
-        # This client is notified when anyone joins or leaves these locks and process groups. The keys look like
-        # "lock:invoice" or "group:workers".
+        # The turnstiles whose every change is signaled, by address.
         self._turnstiles: dict[str, Turnstile] = {}
-        # kazoo keeps every distinct watch callback in memory, so create only one for each watched lock or group
-        # of processes, and reuse it.
+        # kazoo keeps every distinct callback in memory, so each turnstile has only one.
         self._children_callbacks: dict[str, Any] = {}
-        self._node_watches: dict[str, NodeWatch] = {}  # the active watches, by the path of the watched ZooKeeper node
+        self._node_watches: dict[str, NodeWatch] = {}  # by path
         session.on_ready = self._on_connected
 
-    # The following methods watch the queues in which this client is waiting for a lock.
-
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Set the ZooKeeper watches that tell this client when its wait for a lock is over.
-
-        ``own`` is the client's entry in the lock's ``queue``. The entries that block it are watched to learn when it
-        gets the lock. ``own`` is watched too, in case someone deletes it.
-        """
+        """Watch the znodes of a waiting claim and of its blockers."""
         own.waited = True
         own.predecessor = queue.predecessor(own.name)
-        # Watch this client's own ZooKeeper node, too. Otherwise the client would not notice if that node was deleted,
-        # and would wrongly assume that it has the lock when the client ahead of it leaves.
+        # A claim that missed the deletion of its own znode would wrongly be admitted when the one ahead leaves.
         names = [name for name in (own.name, *queue.blockers(own.name)) if name not in own.watched]
         if names:
-            # Set the watches with ZooKeeper's GetData request. An Exists request would also set a watch on a node that
-            # is already deleted, and that watch would never end.
+            # Exists would also set a watch on a znode that is already deleted, and that watch would never end.
             requests = [GetData(f"{own.parent}/{name}", self._node_watch(own, name)) for name in names]
             self._session.exchange(requests, functools.partial(self._on_watches_set, own, names))
 
     def _node_watch(self, own: OwnClaim, name: str) -> NodeWatch:
         path = f"{own.parent}/{name}"
         with self._state.lock:
-            # All lock requests that watch the same ZooKeeper node share one callback, because kazoo keeps every
-            # callback in memory until it fires.
+            # Claims share one callback for a znode, because kazoo keeps every callback in memory until it fires.
             watch = self._node_watches.get(path)
             if watch is None:
                 watch = self._node_watches[path] = NodeWatch(path, self._on_node_event)
@@ -97,8 +78,7 @@ class ClaimWatcher:
 
     def _on_node_event(self, watch: NodeWatch, event: Any) -> None:
         if event.type == states.EventType.NONE:
-            # An event of type NONE means that the connection broke. Ignore it, because `_on_connected` checks all of
-            # this client's locks after the reconnect.
+            # The connection broke. `_on_connected` checks all claims after the reconnect.
             return
         with self._state.lock:
             if self._node_watches.get(watch.path) is watch:
@@ -107,8 +87,7 @@ class ClaimWatcher:
         for own in claims:
             name = watch.path[len(own.parent) + 1 :]
             if event.type == states.EventType.CHANGED and name == own.predecessor:
-                # The previous client in the queue has modified its own ZooKeeper node to signal that it has
-                # passed the lock to this client.
+                # The claim ahead has written to its znode, to hand over to this one.
                 if not own.admitted and self._state.has(own):
                     self._on_admitted(own)
             else:
@@ -122,13 +101,10 @@ class ClaimWatcher:
             self._on_gone(own)
 
     def check(self, own: OwnClaim) -> None:
-        """Read the queue of a lock from ZooKeeper again, to see whether this client's waiting
-        entry ``own`` now has the lock.
-        """
+        """Read the queue again, and signal if the waiting claim is admitted or gone."""
         if own.checking or own.admitted or not self._state.has(own):
             return
         own.checking = True
-        # `_on_checked` gets the reply. It notifies the client if its lock request has been granted or deleted.
         self._session.exchange([GetChildren(own.parent, None)], functools.partial(self._on_checked, own))
 
     def _on_checked(self, own: OwnClaim, replies: list[Any]) -> None:
@@ -163,11 +139,8 @@ class ClaimWatcher:
         except HoldfastError:
             return None
 
-    # The following methods notice when other clients join or leave a lock's queue or a process group. They do so by
-    # watching the children of its znode.
-
     def children_callback(self, turnstile: Turnstile) -> Any:
-        """Return the function that ZooKeeper's watch calls when clients join or leave a queue."""
+        """Return the callback for a watch on the queue."""
         return self._children_callbacks.setdefault(
             turnstile.address, functools.partial(self._on_children_event, turnstile)
         )
@@ -182,9 +155,7 @@ class ClaimWatcher:
             self._state.notify(model.CHANGED, address)
         held = [own for own in self._state.claims_at(address) if own.admitted and not own.wanted and not own.is_member]
         if held:
-            # Read the lock's queue to learn whether another client wants the lock that this client holds.
-            # Only an exclusive holder also sets a watch. Many shared holders would otherwise all re-read
-            # the queue at every change.
+            # Only an exclusive holder watches again. Many shared holders would all read the queue at every change.
             is_sole = any(own.weight >= turnstile.capacity for own in held)
             listing = GetChildren(held[0].parent, self.children_callback(turnstile) if is_sole else None)
             self._session.exchange([listing], functools.partial(self._on_holders_checked, held))
@@ -202,25 +173,17 @@ class ClaimWatcher:
                 self._on_wanted(own)
 
     def watch(self, turnstile: Turnstile) -> Operation[None]:
-        """Start notifying this client whenever another client joins or leaves ``turnstile``, which is a lock's
-        queue or a group of processes.
-        """
+        """Signal every change of the queue from now on."""
         replies = yield self._watch_requests(turnstile)
         if not isinstance(replies[0], NodeExistsError):
             self._state.checked(replies[0])
         self._state.checked(replies[1])
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        """Stop notifying this client when others join or leave ``turnstile``, which is a lock's
-        queue or a group of processes.
-        """
         self._turnstiles.pop(turnstile.address, None)
 
     def _watch_requests(self, turnstile: Turnstile) -> list[Any]:
-        """Return the ZooKeeper requests that set a watch on the queue of the lock or group ``turnstile``.
-
-        The first request creates the queue's znode if it is missing.
-        """
+        """Return the requests that create the queue's znode if it is missing, and watch its children."""
         self._turnstiles[turnstile.address] = turnstile
         path = self._state.turnstile_path(turnstile.address)
         return [
@@ -229,22 +192,18 @@ class ClaimWatcher:
         ]
 
     def _watch_again(self, turnstile: Turnstile) -> None:
-        """Register a new ZooKeeper watch on the children of a queue's node, after the previous watch has ended."""
-        # A ZooKeeper watch fires only once, and also ends when the connection is lost.
+        """Watch the queue again, after the watch has fired or the connection was lost."""
 
         def on_reply(replies: list[Any]) -> None:
             if isinstance(replies[0], NoNodeError):
-                # The lock's znode is gone, because ZooKeeper deletes it whenever its queue is empty. We need it in
-                # order to watch for new clients, so recreate it and set the watch again.
+                # ZooKeeper deletes the znode of an empty queue, but the watch needs it.
                 self._session.exchange(self._watch_requests(turnstile), ignore)
 
         path = self._state.turnstile_path(turnstile.address)
         self._session.exchange([GetChildren(path, self.children_callback(turnstile))], on_reply)
 
     def _on_connected(self) -> None:
-        """After a reconnect, register all ZooKeeper watches again, and check this client's locks for
-        changes that it may have missed.
-        """
+        """Set all watches again after a reconnect, and check the claims for changes that were missed."""
         self._children_callbacks.clear()
         self._node_watches.clear()
         for turnstile in list(self._turnstiles.values()):
@@ -256,7 +215,7 @@ class ClaimWatcher:
         self.resync()
 
     def reset(self) -> None:
-        """Forget all ZooKeeper watches. This is called in the child process after a fork."""
+        """Forget all watches, in a forked child process."""
         self._turnstiles.clear()
         self._children_callbacks.clear()
         self._node_watches.clear()
