@@ -1,11 +1,7 @@
-"""Reading and writing cells in the SQLite file.
+"""Cells in the SQLite file. The caller must run these functions inside a transaction.
 
-A cell is a stored value plus a dictionary of entries. Only the holder of a lock may write it.
-
-The table ``cell`` has one row per cell, with its version and its permitted writer. The table ``entry`` has a row for
-the value, and a further row for each dictionary entry.
-
-The caller must run these functions inside a transaction.
+The table ``cell`` has each cell's fence and version. The table ``entry`` has a row for the value, and one for each
+entry.
 """
 
 from __future__ import annotations
@@ -17,8 +13,7 @@ from ...model import CellReply, CellSnapshot, Change, Fence
 from ..common import cell_change
 from ..common.cell_change import CellHead
 
-# A stored record has one main value plus a dictionary. Both go into the same key-value table, where the main
-# value uses this reserved key.
+# The key under which a cell's value is stored among its entries.
 _VALUE = ""
 _CELL = "SELECT turnstile, token, claim, opening, version, op_id, op_applied FROM cell WHERE name = ?"
 _ENTRY = "SELECT value FROM entry WHERE cell = ? AND key = ?"
@@ -26,11 +21,6 @@ _EXISTS = "SELECT 1 FROM entry WHERE cell = ? AND key = ?"
 
 
 def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
-    """Make a lock holder the only client that may write the stored value ``name``.
-
-    ``fence`` identifies the holder by its lock and fencing token. The result says whether the holder was accepted and,
-    if so, contains the current value.
-    """
     stored = _head(db, name, with_value=True)
     reply, head = cell_change.open_cell(stored, fence)
     if head is not stored:
@@ -47,14 +37,6 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellReply:
-    """Update the lock-protected record ``name``, which consists of a value and a dictionary.
-
-    - ``fence``: the caller's lock and fencing token. The write is refused if another holder has taken over.
-    - ``version``: the expected version. The write is refused if the stored one differs.
-    - ``op_id``: a unique id, so that a retry is not applied twice.
-    - ``value``: the new value, or None to keep the old one.
-    - ``changes``: the updates to the dictionary.
-    """
     existing = {key for key in cell_change.keys_to_look_up(changes) if db.execute(_EXISTS, (name, key)).fetchone()}
     done = cell_change.put(_head(db, name, with_value=False), existing, fence, version, op_id, value, changes)
     if done.head is not None:
@@ -67,10 +49,6 @@ def put(
 
 
 def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Read the record ``name``, which consists of a value and a dictionary, from the SQLite database.
-
-    ``with_value`` says whether to read the value. ``keys`` lists the dictionary keys to read, or is None for all.
-    """
     head = _head(db, name, with_value)
     if head is None:
         return CellSnapshot()
@@ -84,7 +62,6 @@ def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_val
 
 
 def drop(db: sqlite3.Connection, name: str) -> bool:
-    """Delete the record ``name`` and all its data from the SQLite database. Return whether it existed."""
     db.execute("DELETE FROM entry WHERE cell = ?", (name,))
     return db.execute("DELETE FROM cell WHERE name = ?", (name,)).rowcount > 0
 

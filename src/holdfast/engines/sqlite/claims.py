@@ -1,10 +1,7 @@
-"""Managing the queues of locks in the SQLite file.
+"""The queues in the SQLite file: admitting claims, removing the expired and the dead, and deciding on signals.
 
-The code here adds and removes clients, expires their leases, grants locks, and decides whom to notify.
-
-Each client gets its fencing token when it joins a queue, and locks are granted in that order (see `core.turnstile`).
-The holders therefore always have the lowest tokens. One number per lock, ``frontier``, separates them from the waiters:
-a client holds the lock if its token is at most that number.
+Claims are admitted in token order (see `core.turnstile`), so one number, ``frontier``, separates holders from waiters:
+a claim is admitted if its token is at most that number.
 """
 
 from __future__ import annotations
@@ -47,24 +44,20 @@ FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 
 
 class StoredTurnstile(NamedTuple):
-    """The stored state of the queue of a lock."""
+    """A row of the table ``turnstile``."""
 
-    # The total number of permits: 1 for an exclusive lock, or the size of a semaphore. Each client states a size when
-    # it asks for a permit. We use the first waiter's number, or the newest holder's if nobody waits.
+    # The claims of a semaphore may differ in capacity. This is the first waiter's, or else the newest holder's.
     capacity: int
-    # 1 if this lock sends a notification whenever a client joins or leaves its queue, else 0.
+    # 1 if every change of the queue is signaled, else 0.
     announces: int
-    load: int  # The number of permits in use, summed over all holders. An exclusive lock has just one permit.
-    # Clients are numbered in order of arrival, and that number is their fencing token. Those numbered up to `frontier`
-    # hold the lock, and the rest are waiting.
+    load: int  # the weight of all admitted claims
     frontier: int
-    # A lock holder gets one notification when another client starts to wait. `wanted` is the fencing token of the
-    # last holder that was notified.
+    # The token of the last holder that was signaled WANTED. Each holder is signaled only once.
     wanted: int
 
 
 class ClaimsTransaction:
-    """A transaction on the SQLite file that changes the queues of locks."""
+    """A transaction that changes queues."""
 
     __slots__ = (
         "_all_others", "alive", "check_alive", "clients", "db", "inbox", "now", "outbox", "prefix", "tokens_us",
@@ -90,21 +83,13 @@ class ClaimsTransaction:
         self.clients = clients
         self._all_others: list[str] | None = None
         self.alive: dict[str, bool] = {"": True, inbox: True}
-        # Messages such as "you now hold the lock", by recipient id. They are sent only after this SQLite
-        # transaction has committed.
+        # The signals to send after the commit, by inbox.
         self.outbox: dict[str, list[Signal]] = {}
-        # Waiting clients watch the processes ahead of them in a lock's queue, to notice crashes. This list says which
-        # watches to start or stop once the transaction has committed.
+        # Which processes to watch for crashes after the commit. None ends a watch.
         self.watches: list[tuple[str, Signal, list[str] | None]] = []
 
-    # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
-
     def _sweep(self, address: str) -> StoredTurnstile | None:
-        """Remove the clients whose leases have expired from the queue of the lock ``address``. If that frees the lock,
-        grant it to whoever is next in line.
-
-        Return the lock's updated database row, or None if no client holds the lock or waits for it.
-        """
+        """Remove the expired claims, and admit the next. Return the new row, or None if the queue is empty."""
         row = self.db.execute(_STORED, (address,)).fetchone()
         if row is None:
             return None
@@ -118,10 +103,7 @@ class ClaimsTransaction:
         return self._remove(address, stored, expired)
 
     def _remove(self, address: str, stored: StoredTurnstile, rows: Sequence[Row]) -> StoredTurnstile | None:
-        """Delete the entries ``rows`` from the queue of the lock at ``address``, and grant the lock to the waiting
-        clients that can now have it.
-        """
-        # Returns the updated state of the queue, or None if the queue is now empty.
+        """Delete the claims ``rows``, and admit the next. Return the new row, or None if the queue is empty."""
         db, load, frontier = self.db, stored.load, stored.frontier
         resizable, capacity = self._is_resizable(address), stored.capacity
         for token, weight in rows:
@@ -140,8 +122,7 @@ class ClaimsTransaction:
                 dead.append(token)
                 continue
             if resizable:
-                # Use the semaphore size that this waiting client was configured with. Old holdfast versions store no
-                # `size`, so for them just make sure that the requested `weight` permits fit.
+                # Older releases store no `size`. For their claims, the capacity must at least fit the weight.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = inbox, claim_id, ends
@@ -171,7 +152,6 @@ class ClaimsTransaction:
         return None
 
     def _is_resizable(self, address: str) -> bool:
-        """Return whether a queue belongs to a semaphore whose number of permits can change."""
         return address.startswith(_RESIZABLE, self._prefix_length(address))
 
     def _prefix_length(self, address: str) -> int:
@@ -182,11 +162,7 @@ class ClaimsTransaction:
         return len(digits) + int(digits) + 2
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record that a waiting client was configured with the semaphore size ``capacity``. Clients may disagree on the
-        size, and each one's size takes effect once that client is first in line.
-
-        ``token`` identifies the client. ``stored`` is the semaphore's database row. Return the updated row.
-        """
+        """Record a waiter's capacity, which takes effect once it is the first waiter. Return the new row."""
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
             return stored
@@ -234,8 +210,6 @@ class ClaimsTransaction:
             ends += self.db.execute(nth, (address, frontier, len(ahead)))
         return min(ends, default=(NEVER_S,))[0]
 
-    # The following methods find processes that have died, and remove their entries from the lock queues.
-
     def _is_alive(self, inbox: str) -> bool:
         known = self.alive.get(inbox)
         if known is None:
@@ -275,14 +249,8 @@ class ClaimsTransaction:
                 ).fetchall()
         return self._remove(address, stored, rows) if rows else stored
 
-    # The following methods prepare the notifications that tell clients about changes to their locks.
-
     def _signal_wanted(self, address: str, stored: StoredTurnstile) -> StoredTurnstile:
-        """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
-        database row, ``stored``, updated to record that.
-        """
-        # Notify each holder only once. Holders have fencing tokens up to `frontier`, and those with tokens up to
-        # `wanted` have already been notified.
+        """Signal WANTED to the holders that have not been told yet. Return the new row."""
         if stored.wanted >= stored.frontier:
             return stored
         for claim_id, inbox in self.db.execute(
@@ -315,8 +283,6 @@ class ClaimsTransaction:
     def _signal(self, inbox: str, signal: Signal) -> None:
         if inbox:
             self.outbox.setdefault(inbox, []).append(signal)
-
-    # The following methods read and write single rows of the database.
 
     def _update(self, address: str, stored: StoredTurnstile) -> StoredTurnstile:
         self.db.execute(

@@ -38,8 +38,7 @@ else:
 
 @functools.cache
 def boot_id() -> str:
-    """Return an id that changes whenever this machine starts."""
-    # On other systems than Linux and macOS it is constant.
+    """Return an id that changes whenever this machine starts. It is constant except on Linux and macOS."""
     if sys.platform == "linux":
         try:
             return BOOT_ID.read_text().strip()

@@ -10,21 +10,20 @@ from pathlib import Path
 from ...clock import monotonic
 
 FREE_BYTES = 1 << 20
-"""A SQLite file is shrunk with VACUUM only if it has at least this many unused bytes."""
+"""A file is shrunk only if it has at least this many unused bytes."""
 
 USED_BYTES = 1 << 26
-"""A SQLite file is shrunk with VACUUM only if it has at most this many bytes of data.
-
-VACUUM blocks all other writers. Up to this size, it takes well under a second.
-"""
+"""A file with more data is not shrunk. VACUUM blocks all writers, but up to this size for well under a second."""
 
 BUSY_S = 2.0
-"""How many seconds to wait for other connections to unlock the SQLite file, in order to shrink it."""
+"""How long shrinking waits for other connections."""
 
 
 def compact(path: Path) -> None:
-    """Shrink a SQLite file with VACUUM, if it has a lot of free space and little data."""
-    # If the file is busy, or much of it is in use, it keeps its size, and the unused part is filled again later.
+    """Shrink a SQLite file with VACUUM, if it has a lot of free space and little data.
+
+    If the file is busy, or much of it is in use, it keeps its size, and the unused part is filled again later.
+    """
     with contextlib.closing(sqlite3.connect(path, timeout=BUSY_S, isolation_level=None)) as connection:
         shrink(connection)
 

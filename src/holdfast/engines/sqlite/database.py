@@ -27,12 +27,10 @@ T = TypeVar("T")
 
 MIN_PAUSE_S = 0.00003
 MAX_PAUSE_S = 0.002
-"""The longest pause, in seconds, between two attempts to lock a busy SQLite file. The pauses start at `MIN_PAUSE_S`
-and grow up to this value.
-"""
+"""The longest pause between two attempts to lock a busy file."""
 
 FILE_CHECK_S = 1.0
-"""The interval, in seconds, for checking whether the open SQLite file has been deleted or replaced on disk."""
+"""How often to check whether the open file has been deleted or replaced."""
 
 CHECKPOINT_EVERY = 200
 """A process runs a checkpoint after this many transactions, to copy SQLite's write-ahead log into the database file. A
@@ -43,11 +41,7 @@ fewer transactions than this.
 """
 
 MAX_ATTEMPTS = 20
-"""The maximum number of attempts for a transaction that keeps being interrupted.
-
-A signal handler or finalizer can interrupt a transaction and need the database itself, for example to release a lock.
-The interrupted transaction is then rolled back and retried.
-"""
+"""The most attempts for a transaction that signal handlers or finalizers keep interrupting."""
 
 
 class FileBusy(Unavailable):
@@ -81,10 +75,7 @@ class SqliteFile(ProcessConnection):
 
     @property
     def is_used_by_this_thread(self) -> bool:
-        """Whether the calling thread is already in a transaction on this SQLite file.
-
-        That happens when a signal handler interrupts a transaction and then uses the file itself.
-        """
+        """Whether the calling thread is already in a transaction, as when a signal handler has interrupted one."""
         return self._lock._is_owned()  # type: ignore[no-any-return]
 
     def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
@@ -133,9 +124,7 @@ class SqliteFile(ProcessConnection):
             self._unlock()
 
     def _run_nested(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run ``work`` in a transaction, when called from a signal handler or finalizer that has interrupted another
-        transaction in the same thread. The interrupted transaction is rolled back first.
-        """
+        """Run ``work`` for a signal handler or finalizer that has interrupted a transaction of this thread."""
         try:
             self._roll_back_interrupted()
             return self._transact(work)
@@ -143,16 +132,14 @@ class SqliteFile(ProcessConnection):
             self._roll_back_unfinished()
 
     def _roll_back_interrupted(self) -> None:
-        """Roll back the SQLite transaction that a signal handler has interrupted in this thread, if there is one. The
-        transaction is retried after the handler returns.
-
-        A handler calls this before it starts a transaction of its own, because SQLite allows only one writer at a time.
+        """Roll back the transaction that a signal handler has interrupted, if any, because SQLite allows only one
+        writer. It is retried after the handler returns.
         """
         connection = self._connection
         if connection is not None and connection.in_transaction:
             try:
-                # This code runs inside a signal handler. The interrupted function will later resume on this connection,
-                # unaware of the rollback. Make the connection read-only, so that its remaining writes fail.
+                # The interrupted code will resume on this connection, unaware of the rollback. Its remaining writes
+                # must fail.
                 connection.execute("PRAGMA query_only = ON")
                 connection.execute("ROLLBACK")
             except sqlite3.Error as error:
@@ -184,8 +171,7 @@ class SqliteFile(ProcessConnection):
                 return result
             except BaseException as error:
                 if connection is not None and connection is not self._connection:
-                    # The connection was replaced in mid-transaction. A signal handler does that when it needs the
-                    # database, for example to release a lock. It has rolled our transaction back, so start over.
+                    # A signal handler has rolled this transaction back and replaced the connection, so start over.
                     connection.close()
                     if isinstance(error, Exception):
                         continue
@@ -198,9 +184,7 @@ class SqliteFile(ProcessConnection):
         )
 
     def _checkpoint(self) -> None:
-        """Copy SQLite's write-ahead log into the main database file. This runs in a background thread,
-        because it blocks on disk writes.
-        """
+        """Copy the write-ahead log into the file. This blocks on disk writes, so it runs in a background thread."""
         if self._checkpointing.acquire(blocking=False):
             try:
                 existing = self.path.as_uri() + "?mode=rw"
@@ -228,8 +212,7 @@ class SqliteFile(ProcessConnection):
         finally:
             self._check_at = monotonic() + FILE_CHECK_S
             if former is not None:
-                # The replaced database file is closed only after the new one was opened. Otherwise the new file could
-                # get the same inode number, and could not be told from the old one.
+                # Closed any earlier, the old file could pass its inode number on to the new one.
                 former.close()
 
     def _open(self) -> sqlite3.Connection:
@@ -244,7 +227,6 @@ class SqliteFile(ProcessConnection):
         return connection
 
     def _translate(self, error: sqlite3.Error, committing: bool) -> HoldfastError:
-        """Return the exception of holdfast for an error of SQLite."""
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
         if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
             return FileBusy(f"{self.path} is busy: another process is in a transaction")
@@ -269,8 +251,6 @@ class SqliteFile(ProcessConnection):
         self._check_at = 0.0
         if self._lock.acquire(timeout=timeout_s):
             try:
-                # If this method was called from a signal handler that interrupted a transaction, roll that
-                # transaction back before closing.
                 self._roll_back_interrupted()
                 self._drop_connection()
             finally:

@@ -1,10 +1,7 @@
-"""The SQLite engine, which keeps locks and stored values in a file. It serves the processes of one
-machine, and needs no server.
+"""The SQLite engine, for the processes of one machine.
 
-When a process dies, its locks are released at once. Each process keeps an operating-system lock on a file of its own,
-and the kernel drops that lock when the process ends.
-
-Releasing a lock wakes the next waiter by sending it a datagram.
+When a process dies, its claims are removed at once: each process keeps a file of its own locked, and the kernel drops
+that lock when the process ends. Signals are datagrams.
 """
 
 from __future__ import annotations
@@ -77,13 +74,11 @@ def default_url() -> str:
 
 
 def default_scope() -> str:
-    """Return a label that says how widely the locks in the default SQLite file are shared.
+    """Return a label that says how widely the default SQLite file is shared.
 
-    The label is usually ``"machine"``. If an environment variable moves the file, it is for example
-    ``"machine, processes with this HOME only"``.
+    It is usually ``"machine"``. If HOME or XDG_STATE_HOME moves the file, it is for example ``"machine, processes with
+    this HOME only"``.
     """
-    # The file's default location depends on HOME and XDG_STATE_HOME. If this process has set one of them to a
-    # non-standard folder, it shares the file only with processes that have the same setting.
     try:
         import pwd
 
@@ -98,7 +93,7 @@ def default_scope() -> str:
 
 
 class SqliteEngine:
-    """Locks and other shared state in a SQLite file, for the processes of one machine.
+    """The engine for a SQLite file.
 
     The file is created when it is first used. Clients with different namespaces can share it without seeing each
     other's names.
@@ -120,10 +115,9 @@ class SqliteEngine:
 
     @classmethod
     def from_url(cls, url: str, namespace: str = "") -> SqliteEngine:
-        """Create a SQLite engine from a URL like ``sqlite:///absolute/path``. Raise `Misuse` if the URL is not valid.
+        """Return the engine for a URL like ``sqlite:///absolute/path``. Raises `Misuse` if the URL is not valid.
 
-        A bare ``sqlite://`` means ``holdfast/holdfast.db`` in the user's state folder. ``namespace`` keeps this
-        engine's locks apart from those of other namespaces in the same file.
+        A bare ``sqlite://`` means `default_path`.
         """
         rest = url.removeprefix("sqlite://")
         if rest == "":

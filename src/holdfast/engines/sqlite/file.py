@@ -1,7 +1,4 @@
-"""Opening the SQLite file in which holdfast keeps its locks.
-
-This module checks the file's location and owner, and creates the file and its tables if they are missing.
-"""
+"""Opens the SQLite file, checks its location and owner, and creates it and its tables if they are missing."""
 
 from __future__ import annotations
 
@@ -28,8 +25,7 @@ NETWORK = frozenset(
 
 Docker Desktop shows the folders of its host as ``fakeowner``."""
 
-# The table `claim` holds lock requests. They refer to their lock by name, such as "lock:invoice", rather than by a
-# numeric id. Acquiring a free lock takes one write less that way.
+# A claim refers to its turnstile by address rather than by a numeric id, which saves a write on a free lock.
 SCHEMA = """
 CREATE TABLE meta (boot TEXT NOT NULL, last_token INTEGER NOT NULL);
 CREATE TABLE turnstile (
@@ -76,8 +72,7 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 ) WITHOUT ROWID;
 """
 
-# This table stores the semaphore capacity that each waiting client was configured with. The semaphore is resized to it
-# when that client's turn comes. A separate table keeps the database compatible with older holdfast releases.
+# The capacity of each waiter of a semaphore. A separate table keeps the file compatible with older releases.
 SIZES = """
 CREATE TABLE IF NOT EXISTS size (
     turnstile TEXT NOT NULL, token INTEGER NOT NULL, capacity INTEGER NOT NULL,
@@ -209,7 +204,7 @@ def _create(connection: sqlite3.Connection, boot: str) -> None:
 
 
 def _clear_after_reboot(connection: sqlite3.Connection, boot: str) -> None:
-    """Delete all locks if this machine has restarted, because their holders have ended."""
+    """Delete all claims if this machine has restarted, because their processes have ended."""
     if connection.execute("SELECT boot FROM meta").fetchone()[0] == boot:
         return
     connection.execute("BEGIN IMMEDIATE")
@@ -266,8 +261,7 @@ def refuse_network(path: Path) -> None:
 
 
 def file_system(path: str, mountinfo: str) -> str:
-    """Return the type of the file system that contains ``path``, such as "ext4"."""
-    # `mountinfo` is the content of /proc/self/mountinfo.
+    """Return the type of the file system of ``path``, such as "ext4", given the content of /proc/self/mountinfo."""
     mounts: list[tuple[str, str]] = []
     for line in mountinfo.splitlines():
         fields = line.split(" ")
@@ -277,10 +271,7 @@ def file_system(path: str, mountinfo: str) -> str:
 
 
 def _longest(path: str, mounts: list[tuple[str, str]]) -> str:
-    """Return the type of the file system that ``path`` is on, or '' if unknown. It is the type of the longest matching
-    mount point in ``mounts``.
-    """
-    # `mounts` has pairs of a mount point and a file system type.
+    """Return the type of the longest mount point that contains ``path``, or ''. ``mounts`` has (point, type) pairs."""
     found = [(len(point), order, kind) for order, (point, kind) in enumerate(mounts)
              if path == point or path.startswith(point.rstrip("/") + "/")]  # fmt: skip
     return max(found, default=(0, 0, ""))[2]

@@ -54,10 +54,9 @@ def _add_disk(path: Path, says: dict[str, str]) -> None:
 
 
 def _add_contents(path: Path, says: dict[str, str], unread: dict[str, str]) -> None:
-    """Add a SQLite file's size, permissions and format version to the dict ``says``, for ``holdfast doctor`` to report.
+    """Add the file's size, permissions and layout to ``says``, or to ``unread`` why the layout is unknown.
 
-    If the format version is not available, add the reason to the dict ``unread``. Raises `Misuse` if the file cannot be
-    read or belongs to another program.
+    Raises `Misuse` if the file cannot be read or belongs to another program.
     """
     found = path.stat()
     says |= {"file": "stands", "mode": f"{stat.S_IMODE(found.st_mode):o}", "bytes": str(found.st_size)}

@@ -1,7 +1,4 @@
-"""Key-value storage in a SQLite file, which can take the place of one server of the replicated store.
-
-The file holds only plain keys and values. It supports neither distributed locks nor values that such locks protect.
-"""
+"""Keys and values in a SQLite file, as a node of the replicated store. The file has no turnstiles or cells."""
 
 from __future__ import annotations
 
@@ -41,10 +38,11 @@ CREATE INDEX kept_until ON kept (until_ms) WHERE until_ms > 0;
 
 
 class SqliteKeyValues(ProcessConnection):
-    """Stores keys and values in a SQLite file."""
+    """Stores keys and values in a SQLite file.
 
-    # Keys are grouped into namespaces called spaces, and may expire. `prefix` is prepended to the name of each space,
-    # so that several instances can share one file.
+    Keys are grouped into spaces, and may expire. ``prefix`` is prepended to the name of each space, so that several
+    instances can share one file. Keys are read and written only inside `transaction`.
+    """
 
     def __init__(self, path: Path, prefix: str) -> None:
         super().__init__(path)
@@ -91,10 +89,8 @@ class SqliteKeyValues(ProcessConnection):
             self._closed = True
             self._drop_connection()
 
-    # The following methods must be called inside a transaction.
-
     def get(self, space: str, key: bytes) -> bytes | None:
-        """Return the value of ``key`` in the namespace ``space``, or None if the key is missing or has expired."""
+        """Return the value of ``key``, or None if it is missing or has expired."""
         found = self._run("SELECT value, until_ms FROM kept WHERE space = ? AND key = ?", space, key).fetchone()
         if found is None or (found[1] and found[1] <= self.now_ms()):
             return None
@@ -125,13 +121,11 @@ class SqliteKeyValues(ProcessConnection):
         return (rows[-1][0] if len(rows) == limit else 0), found
 
     def count(self, space: str) -> int:
-        """Return the number of keys in ``space`` (a named group of keys in the SQLite file), including expired keys
-        that have not been deleted yet.
-        """
+        """Return the number of keys in ``space``, including expired ones that have not been deleted yet."""
         return self._run("SELECT count(*) FROM kept WHERE space = ?", space).fetchone()[0]  # type: ignore[no-any-return]
 
     def spaces(self) -> Iterable[str]:
-        """Return the names of all spaces (separate sets of keys) in the SQLite file that contain unexpired keys."""
+        """Return the spaces that contain unexpired keys."""
         rows = self._connected.execute(
             "SELECT DISTINCT space FROM kept WHERE until_ms = 0 OR until_ms > ?", (self.now_ms(),)
         )
@@ -140,8 +134,6 @@ class SqliteKeyValues(ProcessConnection):
 
     def _run(self, query: str, space: str, *values: object) -> sqlite3.Cursor:
         return self._connected.execute(query, (self._prefix + space, *values))
-
-    # The following methods manage the connection to the SQLite file.
 
     @property
     def _connected(self) -> sqlite3.Connection:

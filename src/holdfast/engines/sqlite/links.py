@@ -1,4 +1,4 @@
-"""A client's connection to the SQLite engine, in two versions: one for threads, and one for asyncio."""
+"""The links to a SQLite file, for threads and for asyncio."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class LongOperation(Generic[T]):
 
 
 class SqliteLink:
-    """One client's connection to a SQLite file, shared by the threads of a process."""
+    """The link for threads."""
 
     def __init__(self, process: SqliteProcess) -> None:
         self._process = process
@@ -72,17 +72,15 @@ class SqliteLink:
         self._process.close()
 
     def abandon(self) -> None:
-        """Do nothing, because the SQLite engine has its own fork handlers that close its files and sockets.
-
-        Other engines use this method to drop the connections that a forked child has inherited.
-        """
+        """Do nothing, because the engine's own fork handlers close its files and sockets."""
 
 
 class AsyncSqliteLink:
-    """One client's connection to a SQLite file, shared by the tasks of an event loop."""
+    """The link for the tasks of an event loop.
 
-    # Transactions that take microseconds run on the event loop. Longer transactions, and those that have to wait, run
-    # in a thread.
+    Transactions that take microseconds run on the event loop. Longer transactions, and those that have to wait, run in
+    a thread.
+    """
 
     def __init__(self, process: SqliteProcess) -> None:
         self._process = process
@@ -153,10 +151,7 @@ class AsyncSqliteLink:
         self._batch_threads.shutdown(wait=False)
 
     def abandon(self) -> None:
-        """Do nothing, because the SQLite engine has its own fork handlers that close its files and sockets.
-
-        Other engines use this method to drop the connections that a forked child has inherited.
-        """
+        """Do nothing, because the engine's own fork handlers close its files and sockets."""
 
     async def _in_thread(self, function: Callable[..., T], *args: Any) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, function, *args)

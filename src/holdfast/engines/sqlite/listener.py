@@ -1,14 +1,9 @@
-"""Receives notifications about locks from other processes that use the same SQLite file.
+"""Receives signals from the other processes of a SQLite file.
 
-The notifications arrive on a socket. An asyncio client reads the socket on its event loop. A blocking client has a
-background thread for that.
+An asyncio client reads the socket on its event loop, and a blocking client in a background thread. Where possible, a
+waiting application thread reads the socket itself meanwhile, which is faster than being woken.
 
-There is a shortcut for blocking clients. Where possible, an application thread that waits for a lock reads the socket
-itself. That is faster than being woken by the background thread. The background thread goes back to reading once the
-application thread has stopped.
-
-While the client waits for a lock, the background thread also checks regularly whether the processes
-ahead in the queue are alive.
+While the client waits, a periodic tick also checks whether the processes ahead are alive.
 """
 
 from __future__ import annotations
@@ -37,11 +32,7 @@ from .watcher import TICK_S, ProcessWatcher
 log = get_logger("holdfast.sqlite")
 
 IDLE_TICKS = 50
-"""While a client waits for a lock, a background thread runs a periodic check, called a tick. After the wait, the thread
-runs this many more ticks before it goes to sleep.
-
-If another wait starts soon, that saves waking the thread.
-"""
+"""The background thread ticks this many more times after a wait, so that a wait that follows need not wake it."""
 
 DATAGRAM_BYTES = 1 << 16
 
@@ -50,9 +41,10 @@ MISSED = "missed"
 
 
 class SignalListener:
-    """Receives notifications about locks from other processes, and passes them to a callback."""
+    """The receiver of one client's signals. It implements `runtimes.threads.SignalReading`.
 
-    # `on_dead` gets the watched processes that have died, and the seconds that it may wait for a busy file.
+    `on_dead` gets the watched processes that have died, and the seconds that it may wait for a busy file.
+    """
 
     def __init__(
         self, watcher: ProcessWatcher, is_closed: Callable[[], bool], on_dead: Callable[[list[str], float], None]
@@ -64,12 +56,10 @@ class SignalListener:
         self._deliver: Deliver | None = None
         self._resync: Callable[[], None] | None = None
         self._binding = threading.Lock()
-        # A client that waits for a lock checks regularly whether the processes ahead of it have died. This is True
-        # while those checks are paused.
+        # Whether the ticks are paused.
         self._paused = False
         self._in_a_row = 0
-        # While an application thread waits for a lock, it may read the notification socket itself. `_reader` identifies
-        # that thread. No mutex guards this field.
+        # The waiting application thread that reads the socket itself, if any. No mutex guards this field.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False
@@ -81,14 +71,13 @@ class SignalListener:
 
     @property
     def is_bound(self) -> bool:
-        """Whether the socket that receives notifications exists."""
         return self._socket is not None
 
     def bind(self, signal_socket: SignalPort, deliver: Deliver, resync: Callable[[], None]) -> socket.socket | None:
-        """Open the Unix socket on which this client receives lock notifications from other processes, and return it.
-        Return None if it is already open.
+        """Open and return the socket for signals, or return None if it is already open.
+
+        ``deliver`` is called with each signal, and ``resync`` whenever some may have been missed.
         """
-        # `deliver` is called with each notification, and `resync` whenever some may have been missed.
         if self._socket is not None:
             return None
         with self._binding:
@@ -97,7 +86,7 @@ class SignalListener:
                 return None
             try:
                 receiver = signal_socket.bind()
-            except OSError as error:  # This happens if the folder in which the Unix socket is created has been deleted.
+            except OSError as error:  # the socket's folder may have been deleted
                 raise Unavailable(
                     f"cannot open the socket that receives lock notifications from other processes: {error.strerror}"
                 ) from error
@@ -105,7 +94,7 @@ class SignalListener:
             return receiver
 
     def rebind(self, signal_socket: SignalPort) -> None:
-        """Create a new socket for receiving notifications, because the old one was deleted."""
+        """Create a new socket, because the old one was deleted."""
         old = signal_socket.receiver
         self._start(signal_socket.bind())
         if old is not None:
@@ -116,7 +105,6 @@ class SignalListener:
             self._resync()
 
     def deliver(self, signal: Signal) -> None:
-        """Call the callback that was registered with `bind`, passing it the lock notification ``signal``."""
         deliver = self._deliver
         if signal.kind == ATTACHED:
             inbox, _, address = signal.key.partition(" ")
@@ -130,16 +118,12 @@ class SignalListener:
             deliver(signal)
 
     def resume(self) -> None:
-        """Restart the periodic checks for crashed lock holders and waiters, if they were paused while this
-        client had nothing to wait for.
-        """
+        """Restart the ticks if they were paused."""
         if self._paused:
             self._wake()
 
     def receive(self, receiver: socket.socket) -> bool:
-        """Read one datagram of lock notifications from the socket ``receiver``, and pass them to this client's
-        callback. Return False if there was nothing to read.
-        """
+        """Read one datagram, and deliver its signals. Return False if there was none."""
         assert self._socket is not None
         try:
             data = receiver.recv(DATAGRAM_BYTES)
@@ -154,8 +138,7 @@ class SignalListener:
         return True
 
     def _receive_all(self, receiver: socket.socket) -> None:
-        # On some systems, a socket that was shut down returns empty datagrams forever, so also check that
-        # this socket is still in use.
+        # On some systems, a socket that was shut down returns empty datagrams forever.
         while self._is_current(receiver) and self.receive(receiver):
             pass
 
@@ -163,20 +146,14 @@ class SignalListener:
         if dead := self.watcher.tick():
             self._on_dead(dead, wait_s)
 
-    # The next four methods implement `runtimes.threads.SignalReading`: they let a thread that waits for a lock read the
-    # notification socket itself.
-
     def begin(self, reader: object) -> bool:
-        """Make the calling thread the receiver of notifications while it waits for a lock. That is faster than having
-        the background thread relay them.
+        """Make the calling thread, identified by ``reader``, read the socket while it waits.
 
-        ``reader`` is any object that identifies the caller. Return False if the socket is not open, or if an event loop
-        or another waiting thread is already receiving.
+        Return False if the socket is not open, or if an event loop or another waiting thread reads it.
         """
         if self._socket is None or self._read_by_loop is not None:
             return False
-        # The same thread may call this again, because a signal handler can wait for a lock while the code that it
-        # interrupted is waiting too.
+        # The same thread may begin again, in a signal handler that interrupts its wait.
         thread = threading.get_ident()
         if self._reader is not None and self._reader_thread != thread:
             return False
@@ -184,29 +161,22 @@ class SignalListener:
         return True
 
     def end(self, reader: object) -> None:
-        """Record that the waiting thread ``reader`` has stopped reading the notification socket, so that
-        another thread can take over.
-        """
+        """Record that ``reader`` has stopped reading the socket."""
         if self._reader is reader:
             self._reader = None
             if self._paused or self.watcher.needed:
-                # Other threads may still be waiting for notifications. Wake the background thread, so that it
-                # takes over reading the socket.
+                # Other threads may still be waiting, so the background thread takes over.
                 self._wakeups.put(None)
 
     def wait(self, timeout_s: float) -> None:
-        """Wait up to ``timeout_s`` seconds for a notification about a lock from another process, and pass it
-        to the listener's callback.
-        """
-        # This method may return before the timeout even if no notification has arrived.
+        """Wait up to ``timeout_s`` for signals, and deliver them. This may return early without any."""
         assert self._socket is not None
         self._waiting_on = receiver = self._socket.receiver
         try:
             if receiver is None or self._is_closed():
                 time.sleep(min(timeout_s, TICK_S))
             elif receiver is self._socket.receiver and not self.receive(receiver):
-                # No notification has arrived yet, so wait for one. The `is` check above avoids waiting on an old socket
-                # that has been replaced, and may be closed.
+                # The `is` check avoids waiting on a socket that has been replaced, and may be closed.
                 _wait_function(receiver)(timeout_s)
                 self._reader_is_awake = True
                 self.receive(receiver)
@@ -215,20 +185,14 @@ class SignalListener:
             self._reader_is_awake = False
 
     def interrupt(self) -> None:
-        """Wake the thread that is blocked reading the socket on which notifications about locks arrive."""
+        """Wake the thread that is blocked on the socket."""
         assert self._socket is not None
-        # If the thread that reads the socket is already awake, it is about to check for notifications anyway.
+        # A reader that is awake is about to check for signals anyway.
         if not self._reader_is_awake:
             self._socket.wake()
 
-    # The following methods receive notifications in a dedicated background thread.
-
     def run_in_thread(self, receiver: socket.socket) -> None:
-        """Start a background thread that reads lock notifications from the socket ``receiver``.
-
-        An application thread may read the socket itself while it waits for a lock. The background thread does
-        not read during that time.
-        """
+        """Start the background thread that reads ``receiver``."""
         self._wake, self._start = self._wake_thread, self.run_in_thread
         threading.Thread(target=self._run, args=(receiver,), name="holdfast-signals", daemon=True).start()
 
@@ -241,14 +205,13 @@ class SignalListener:
         idle = 0
         next_tick = 0.0
         with receiver:
-            # Only this thread closes the socket. It would be unsafe for another thread to close it while
-            # this one is blocked on it.
+            # Only this thread closes the socket, because that is unsafe while it is blocked on it.
             while not self._is_closed() and self._is_current(receiver):
                 idle = 0 if self.watcher.needed else idle + 1
                 self._paused = idle > IDLE_TICKS
                 if self._paused and (self.watcher.needed or self._is_closed()):
-                    # Do not go to sleep: another thread has just begun to wait for a lock, or has closed the client. It
-                    # may have read `_paused` while that was still False, and would then not wake us.
+                    # Another thread has just begun to wait, or has closed the client. It may have read `_paused` while
+                    # that was still False, and would then not wake us.
                     continue
                 pause_s = None if self._paused else TICK_S
                 try:
@@ -258,8 +221,8 @@ class SignalListener:
                     elif wait_readable(pause_s) and self._reader is None and self._is_current(receiver):
                         self._receive_all(receiver)
                         if self._reader is not None:
-                            # Another thread has just started to read this socket too. We may have swallowed a datagram
-                            # that was meant to wake that thread, so wake it again.
+                            # Another thread has just started to read. We may have swallowed the datagram that was meant
+                            # to wake it.
                             self.interrupt()
                     if not self._paused and (now := monotonic()) >= next_tick:
                         next_tick = now + TICK_S * 0.9
@@ -273,13 +236,8 @@ class SignalListener:
     def _is_current(self, receiver: socket.socket) -> bool:
         return self._socket is not None and self._socket.receiver is receiver
 
-    # The following methods receive notifications on an asyncio event loop instead of in a thread.
-
     def run_on(self, loop: asyncio.AbstractEventLoop, receiver: socket.socket) -> bool:
-        """Make the event loop read lock notifications from the socket ``receiver``.
-
-        Return False if this kind of event loop cannot watch sockets (it has no working ``add_reader``).
-        """
+        """Make the event loop read ``receiver``. Return False if the loop has no working ``add_reader``."""
         try:
             loop.add_reader(receiver, self._receive_all, receiver)
         except NotImplementedError:
@@ -297,7 +255,7 @@ class SignalListener:
         self.run_on(loop, new)
 
     def leave(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Stop the event loop from reading the socket on which lock notifications arrive, and close that socket."""
+        """Stop the event loop from reading the socket, and close the socket."""
         receiver, self._read_by_loop = self._read_by_loop, None
         if receiver is not None:
             loop.remove_reader(receiver)
@@ -309,14 +267,9 @@ class SignalListener:
             self._tick_repeatedly(loop)
 
     def _tick_repeatedly(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Check for dead processes in the queues of the locks that this client is waiting for.
-
-        Schedule the next check on the event loop if the client is still waiting.
-        """
         self._tick(0.0)
         self._paused = True
-        # Keep the timer running only while someone is waiting for a lock. `_paused` must be set before this `if`: a
-        # waiter that arrives just too late then sees the flag, and restarts the timer.
+        # `_paused` is set before this test, so that a waiter that arrives just too late restarts the timer.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
             loop.call_later(TICK_S, self._tick_repeatedly, loop)

@@ -43,16 +43,9 @@ else:
 
 SUFFIX = ".alive"
 MAX_STALE_CHECKS = 64
-"""The maximum number of lock files to check in one search for dead processes. If there are more,
-a random sample is checked.
-
-Each process keeps its own file locked while it lives, so an unlocked file reveals a dead process.
-"""
+"""The most lock files to check in one search for dead processes. If there are more, a random sample is checked."""
 MAX_OPEN = 64
-"""The maximum number of file descriptors to cache for checking whether other processes are alive.
-
-Each check tests the flock on the other process's file. Keeping that file open saves reopening it for the next check.
-"""
+"""The most lock files of other processes that are kept open for the next check."""
 
 
 def _is_at(path: Path, fd: int) -> bool:
@@ -73,8 +66,7 @@ class LivenessLock:
         descriptors.watch(self, _let_go)
 
     def __del__(self) -> None:
-        # The client was never closed, so it may still hold distributed locks. Keep its lock file on disk. Other
-        # processes will find the file unlocked, conclude that the client has died, and release those locks.
+        # The client was never closed, so it may still have claims.
         self.close(remove=False)
 
     def _open_and_lock(self, mode: int) -> int:
@@ -95,10 +87,9 @@ class LivenessLock:
         return _is_at(self._path, self.fd)
 
     def close(self, *, remove: bool) -> None:
-        """Unlock and close the file that shows other processes that this process is alive.
+        """Unlock and close the file, and delete it if ``remove``.
 
-        Pass ``remove=True`` to delete the file too. Keep the file if this process may still hold distributed locks:
-        other processes will take the unlocked file for a crash, and free those locks.
+        Keep the file if this client may still have claims: other processes take it for a crash, and remove them.
         """
         if self.fd >= 0:
             if remove:
@@ -108,12 +99,7 @@ class LivenessLock:
 
 
 class _OpenLockFile:
-    """Another process's lock file, opened in order to check whether that process is alive.
-
-    Each process keeps its own lock file locked until it ends.
-    """
-
-    # The file descriptor is closed when this object is garbage-collected.
+    """Another process's lock file, which stays open until this object is garbage-collected."""
 
     __slots__ = ("__weakref__", "fd")
 
@@ -132,32 +118,23 @@ def _let_go(file: LivenessLock | _OpenLockFile) -> None:
 
 
 class LivenessChecks:
-    """Checks whether other processes are alive.
-
-    Each process keeps a file in ``folder`` locked for as long as it lives. So if we can lock that
-    file, the process has ended.
-    """
+    """Checks whether other processes are alive, by their lock files in ``folder``."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = str(folder)
         self._opened: dict[str, _OpenLockFile] = {}
 
     def is_alive(self, inbox: str) -> bool:
-        """Return whether the process with the id ``inbox`` is still alive. If in doubt, return True.
-
-        The id is a random string that holdfast assigns, not a pid.
-        """
+        """Return whether the client ``inbox`` is alive. If in doubt, return True."""
         opened = self._opened.get(inbox)
         if opened is not None and not _try_lock(opened.fd, shared=True):
             return True
-        # A live process keeps its lock file locked. But it may have recreated that file since we last opened it, so
-        # open it afresh before declaring the process dead.
+        # The process may have created its file anew since we opened it.
         self._opened.pop(inbox, None)
         try:
             opened = _OpenLockFile(f"{self._folder}/{inbox}{SUFFIX}")
         except OSError:
-            # Without its lock file, there is no way to tell whether the process is alive. Assume that it is, so that
-            # its locks are freed only when their leases expire.
+            # Without a lock file there is no way to tell, so its claims end only when their leases expire.
             return True
         if _try_lock(opened.fd, shared=True):
             return False

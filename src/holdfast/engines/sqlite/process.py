@@ -1,8 +1,4 @@
-"""What a client needs to keep locks in a SQLite file: transactions, notifications from other processes, and a file
-that shows those processes that this one is alive.
-
-The blocking client and the asyncio client both use this code.
-"""
+"""One client of a SQLite file, as the blocking link and the one for asyncio both use it."""
 
 from __future__ import annotations
 
@@ -33,16 +29,11 @@ Clock = Callable[[], float]
 log = get_logger("holdfast.sqlite")
 
 CLOSE_S = 1.0
-"""How many seconds `close` waits if another transaction is blocking the SQLite file. After that, it leaves the clean-up
-to the next process that opens the file.
-"""
+"""How long `close` waits for a busy file. After that, the next process that opens the file cleans up."""
 
 
 def in_transaction(op: str, body: Callable[[TurnstileTransaction], T]) -> Request[T]:
-    """Return a request for the SQLite engine that runs the function ``body`` inside a transaction. The request's result
-    is whatever ``body`` returns.
-    """
-    # `op` names the operation that the request performs, such as "renew".
+    """Return the request ``op`` that runs ``body`` in a transaction, and has its result."""
     return Request(op, body, _unchanged)
 
 
@@ -51,11 +42,11 @@ def _unchanged(reply: T) -> T:
 
 
 class SqliteProcess:
-    """One client of a SQLite file: its connection, its lock file, and its socket for notifications."""
+    """One client of a SQLite file: its connection, its lock file, and its socket for signals.
 
-    # `prefix` is prepended to every name stored in the database. `clock` returns the time in seconds. `tokens_us`
-    # returns the time in microseconds, from which new fencing tokens are derived. If the database file is missing and
-    # `creates` is false, it is treated as empty instead of being created.
+    ``prefix`` is prepended to every stored name. ``clock`` returns seconds, and ``tokens_us`` the microseconds from
+    which tokens are derived. Unless ``creates``, a missing file is treated as empty.
+    """
 
     def __init__(
         self, system: OperatingSystem, prefix: str, clock: Clock, tokens_us: Clock, creates: bool = True
@@ -68,8 +59,8 @@ class SqliteProcess:
         self._tokens_us = tokens_us
         self._folder = system.folder
         self._database = system.database(creates)
-        # Do not take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
-        # takes the mutex to `uninterrupted`, which runs it in a helper thread. The only exception is in `close`.
+        # A signal handler could deadlock on this mutex, so take it only through `uninterrupted`. The only exception is
+        # in `close`.
         self._opening = threading.Lock()
         self._liveness_lock: Liveness | None = None
         self._socket: SignalPort | None = None
@@ -86,8 +77,6 @@ class SqliteProcess:
     @property
     def is_open(self) -> bool:
         return self._socket is not None and self._database.is_open
-
-    # The following methods run requests on the SQLite file.
 
     def call(self, request: Request[T], timeout_s: float, *, wait: bool = True) -> T:
         signal_socket = self._socket or self._open(timeout_s)
@@ -114,11 +103,7 @@ class SqliteProcess:
         *,
         wait: bool = True,
     ) -> T:
-        """Call ``body`` in a SQLite transaction, and return its result.
-
-        ``body`` may queue lock notifications for other clients. They are sent through ``signal_socket`` after the
-        commit. If ``signal_socket`` is None, they are not sent.
-        """
+        """Call ``body`` in a transaction. Its signals are sent after the commit, unless ``signal_socket`` is None."""
         tx: TurnstileTransaction | None = None
 
         def work(db: sqlite3.Connection) -> T | Misuse:
@@ -127,8 +112,7 @@ class SqliteProcess:
             try:
                 return body(tx)
             except Misuse as refusal:
-                # Return the error instead of raising it, so that the transaction still commits: it may have deleted
-                # expired entries from lock queues.
+                # The transaction must still commit, because it may have deleted expired claims.
                 return refusal
 
         try:
@@ -148,14 +132,8 @@ class SqliteProcess:
             db, self._prefix, self.inbox, self._clock(), self._tokens_us, self._is_alive, self._system.clients
         )
 
-    # The following methods notify other clients after a transaction has ended.
-
     def _after_commit(self, tx: TurnstileTransaction, signal_socket: SignalPort) -> None:
-        """Carry out the side effects of the SQLite transaction ``tx``, now that it has committed.
-
-        Send its notifications, such as "you now hold the lock". Also update which other processes this
-        client monitors for crashes.
-        """
+        """Update which processes are watched for crashes, and send the transaction's signals."""
         watcher = self.listener.watcher
         for address, waiter, inboxes in tx.watches:
             if inboxes is None:
@@ -168,10 +146,7 @@ class SqliteProcess:
                 self._unwatch_for(inbox, [signal.key for signal in sent if signal.kind == model.CHANGED])
 
     def _after_failure(self, tx: TurnstileTransaction, signal_socket: SignalPort) -> None:
-        """Tell the clients affected by the failed transaction ``tx`` to check their locks again.
-
-        The transaction may have been committed despite the error. The notifications are sent through ``signal_socket``.
-        """
+        """Tell the clients affected by a failed transaction to check their claims, because it may have committed."""
         for inbox, sent in tx.outbox.items():
             self._send(
                 signal_socket,
@@ -180,10 +155,7 @@ class SqliteProcess:
             )
 
     def _send(self, signal_socket: SignalPort, inbox: str, sent: Sequence[Signal]) -> bool:
-        """Send lock notifications to a client. Return False if that client's process has ended.
-
-        ``inbox`` is the recipient's id, and ``sent`` is the list of notifications.
-        """
+        """Send signals to a client. Return False if its process has ended."""
         if inbox == self.inbox:
             for signal in sent:
                 self.listener.deliver(signal)
@@ -200,10 +172,7 @@ class SqliteProcess:
             return True
 
     def _unwatch_for(self, inbox: str, addresses: Iterable[str]) -> None:
-        """Unsubscribe a dead client from notifications about some locks. Do nothing if the database is busy.
-
-        ``inbox`` is the id of the client, and ``addresses`` are the names of the locks.
-        """
+        """End a dead client's watches on ``addresses``, unless the file is busy."""
 
         def work(db: sqlite3.Connection) -> None:
             for address in addresses:
@@ -211,9 +180,6 @@ class SqliteProcess:
 
         with contextlib.suppress(Unavailable):
             self._database.run(work, 0.0, wait=False)
-
-    # The next two methods start and stop notifications about clients that join or leave a group. The argument
-    # `turnstile` identifies the group.
 
     def watch(self, turnstile: Turnstile) -> Request[None]:
         self._watched.add(turnstile.address)
@@ -225,11 +191,7 @@ class SqliteProcess:
         return in_transaction("unwatch", lambda tx: tx.unwatch(turnstile.address, self.inbox))
 
     def opened(self, timeout_s: float) -> SignalPort:
-        """Open the SQLite file if necessary, and return this client's socket for lock notifications.
-
-        Processes that share the file notify each other through such sockets. The first call creates the socket.
-        ``timeout_s`` limits the wait if the file is busy.
-        """
+        """Open the file if necessary, and return this client's socket for signals."""
         signal_socket = self._socket or self._open(timeout_s)
         if signal_socket is None:
             raise Unavailable(f"there is no file {self._path}: check the path of the SQLite database")
@@ -263,14 +225,7 @@ class SqliteProcess:
             return signal_socket
 
     def _move_to_new_file(self, signal_socket: SignalPort) -> None:
-        """Recreate this client's helper files if they are missing because someone deleted the SQLite database
-        and a new one was created.
-
-        There are two such files. One is the socket on which the client receives notifications. The other is a file that
-        it keeps locked with flock, to show other processes that it is alive.
-
-        Nothing is done if the database file is the same as at the last call.
-        """
+        """Create this client's lock file and socket again if they went missing when the SQLite file was replaced."""
         with self._opening:
             if self._file == self._database.file:
                 return
@@ -309,9 +264,7 @@ class SqliteProcess:
                 self._send(signal_socket, inbox, [Signal(MISSED)])
 
     def _clean_up_after(self, inbox: str, timeout_s: float, signal_socket: SignalPort) -> None:
-        """Release all locks of the dead process whose client id is ``inbox``, and delete the socket on which
-        it received notifications.
-        """
+        """Remove the claims and the socket of a client that has ended."""
         self._run(lambda tx: tx.remove_claims_of([inbox]), timeout_s, signal_socket)
         self._system.remove_signal_port(inbox)
 
@@ -319,8 +272,7 @@ class SqliteProcess:
         self._closed = True
         self.listener.resume()
         if self._database.is_used_by_this_thread:
-            # This call comes from a signal handler that has interrupted a database call. Close the client in this
-            # thread, because another thread would wait for the interrupted call forever.
+            # A signal handler has interrupted a transaction. Another thread would wait for it forever.
             self._close_locked()
         else:
             self._system.uninterrupted(self._close_locked)
@@ -332,7 +284,7 @@ class SqliteProcess:
                 try:
                     self._clean_up_after(self.inbox, CLOSE_S, signal_socket)
                 except HoldfastError:
-                    # Our locks could not be released. The next process that opens the database will release them.
+                    # The next process that opens the file removes our claims.
                     self._liveness_lock.close(remove=False)
                 else:
                     self._liveness_lock.close(remove=True)

@@ -1,7 +1,7 @@
-"""Notifications between processes of one machine. Each process receives them on a datagram socket of its own.
+"""Signals between processes of one machine. Each process receives them on a datagram socket of its own.
 
-Sending never blocks. If the receiver's queue is full, the notification is lost. The receiver notices that its queue
-was full, and then looks up the state of all its claims.
+Sending never blocks. If the receiver's queue is full, the signal is lost. The receiver notices that its queue was full,
+and then looks up the state of all its claims.
 """
 
 from __future__ import annotations
@@ -36,21 +36,13 @@ PER_DATAGRAM = 64
 # This character separates the fields in a datagram. It is sent as the byte 0xFF, which never occurs in UTF-8 text.
 SEPARATOR = "\udcff"
 FULL = 8
-"""If a receiver finds this many datagrams waiting, it assumes that its socket's queue overflowed and that notifications
-were lost. Linux queues only 10 or 11 datagrams.
-"""
+"""A receiver that finds this many datagrams waiting assumes that some were lost. Linux queues only 10 or 11."""
 
 PEERS = 64
-"""The maximum number of connected sockets to keep open for sending notifications, one per receiving process.
-
-Reusing a connected socket saves the kernel a path lookup for each notification.
-"""
+"""The most connected sockets to keep, one for each receiver. Each saves the kernel a path lookup per signal."""
 
 WAKE = b"."
-"""A datagram without a notification, which only wakes the reader.
-
-An empty datagram would look like a closed socket.
-"""
+"""A datagram that only wakes the reader. An empty one would look like a closed socket."""
 
 _NO_RECEIVER = (errno.ENOENT, errno.ECONNREFUSED)
 
@@ -65,7 +57,7 @@ class SignalPort(ABC):
 
     @abstractmethod
     def bind(self) -> socket.socket:
-        """Create and return the socket on which this process receives notifications."""
+        """Create and return the socket on which this process receives."""
 
     @property
     @abstractmethod
@@ -81,14 +73,13 @@ class SignalPort(ABC):
         """Close the sockets for sending. The receiving socket is closed by the thread that reads it."""
 
     def send(self, inbox: str, signals: Sequence[Signal]) -> bool:
-        """Send notifications to another process. Return False if that process has ended."""
+        """Send signals to another process. Return False if it has ended."""
         for start in range(0, len(signals), PER_DATAGRAM):
             text = SEPARATOR.join([part for signal in signals[start : start + PER_DATAGRAM] for part in signal])
             try:
                 self._send(inbox, text.encode(errors="surrogateescape"))
             except BlockingIOError:
-                # The receiver's queue is full, so this datagram is lost. That is safe: a receiver that finds its queue
-                # full assumes a loss, and re-reads the state of all its locks.
+                # The datagram is lost, but the receiver notices that its queue was full.
                 return True
             except OSError as error:
                 if error.errno in _NO_RECEIVER:
@@ -97,12 +88,12 @@ class SignalPort(ABC):
         return True
 
     def wake(self) -> None:
-        """Wake the thread of this process that waits for notifications."""
+        """Wake the thread of this process that waits for signals."""
         with contextlib.suppress(OSError):
             self._send(self._inbox, WAKE)
 
     def read(self, data: bytes) -> list[Signal]:
-        """Parse the datagram ``data`` into a list of lock notifications, such as "the lock was granted"."""
+        """Return the signals in a datagram."""
         if not data.startswith(self._key):
             return []
         parts = iter(data[len(self._key) :].decode(errors="surrogateescape").split(SEPARATOR))
@@ -110,10 +101,7 @@ class SignalPort(ABC):
 
 
 class SignalSocket(SignalPort):
-    """Sends notifications about locks to other processes of this machine, and can receive them."""
-
-    # Each process has its own socket in `folder`. The socket is named after `inbox`, the id
-    # that identifies the process.
+    """A client's sockets for signals. It receives on one in ``folder`` that is named after ``inbox``."""
 
     def __init__(self, folder: Path, inbox: str, mode: int) -> None:
         super().__init__(inbox)
@@ -186,8 +174,7 @@ class SignalSocket(SignalPort):
             raise
         while len(self._peers) >= PEERS:
             self._disconnect(next(iter(self._peers), ""))
-        # Close any connection that another thread has opened to the same process meanwhile, since
-        # `peer` is about to replace it.
+        # Another thread may have connected to the same process meanwhile.
         self._disconnect(inbox)
         self._peers[inbox] = peer
         if self._closed:
@@ -215,19 +202,14 @@ class SignalSocket(SignalPort):
 
 
 def remove(folder: Path, inbox: str) -> None:
-    """Delete the notification socket of a process that has ended.
-
-    The socket file is in ``folder``. Its name starts with ``inbox``, the id of that process.
-    """
+    """Delete the socket of a process that has ended."""
     with contextlib.suppress(OSError):
         (folder / (inbox + SUFFIX)).unlink(missing_ok=True)
 
 
 def _short_path(folder: Path, extra: int) -> Path:
-    """Return a path to ``folder`` that is short enough for a Unix socket address.
-
-    ``extra`` is the number of bytes that the caller will append for the socket's file name. If ``folder`` itself is too
-    long, the result is a symlink to it in a temporary directory.
+    """Return ``folder``, or a symlink to it in a temporary folder if ``extra`` more bytes would make it too long for a
+    Unix socket address.
     """
     if len(os.fsencode(folder)) + extra <= PATH_BYTES:
         return folder

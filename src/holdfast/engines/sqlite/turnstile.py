@@ -1,7 +1,4 @@
-"""The operations on lock queues in the SQLite engine, such as joining a queue, leaving it, and renewing a lease.
-
-Each operation runs in one transaction, which locks the whole database file.
-"""
+"""Turnstiles in the SQLite file. Each operation is one transaction, which locks the whole file."""
 
 from __future__ import annotations
 
@@ -13,14 +10,12 @@ from ...model import Claim, ClaimStatus, ClaimView, Listed, Page, Signal, Snapsh
 from .claims import ClaimsTransaction, Row, StoredTurnstile
 
 PAGE = 1000
-"""Locks are listed page by page. This is the maximum number of locks to read from the database for one page."""
+"""The most turnstiles read for one page of a listing."""
 _COUNT = "SELECT coalesce(sum(token <= ?1), 0), coalesce(sum(token > ?1), 0) FROM claim WHERE turnstile = ?2"
 
 
 class TurnstileTransaction(ClaimsTransaction):
-    """A transaction on the SQLite file, with methods for lock operations such as joining a
-    queue or renewing a lease.
-    """
+    """A transaction with the operations on turnstiles."""
 
     __slots__ = ()
 
@@ -135,7 +130,7 @@ class TurnstileTransaction(ClaimsTransaction):
         found: list[Listed] = []
         for address in addresses:
             if not address.startswith(self.prefix):
-                # This lock belongs to another namespace. `addresses` is sorted, so all later ones do too.
+                # `addresses` is sorted, so all later ones belong to other namespaces too.
                 return Page(tuple(found))
             plain = address[len(self.prefix) :]
             if is_named(plain, prefix) and (stored := self._sweep(address)) is not None:
@@ -145,7 +140,7 @@ class TurnstileTransaction(ClaimsTransaction):
         return Page(tuple(found), addresses[-1][len(self.prefix) :] if len(addresses) == PAGE else "")
 
     def watch(self, turnstile_address: str) -> None:
-        """Notify this client from now on whenever another client joins or leaves the queue of a lock."""
+        """Signal every change of the queue to this client from now on."""
         address = self.prefix + turnstile_address
         self.db.execute("INSERT OR IGNORE INTO watch VALUES (?, ?)", (address, self.inbox))
         self.watches.append((address, Signal(model.CHANGED, turnstile_address), self._processes_in(address)))
@@ -154,10 +149,7 @@ class TurnstileTransaction(ClaimsTransaction):
         self.db.execute("DELETE FROM watch WHERE turnstile = ? AND inbox = ?", (self.prefix + turnstile_address, inbox))
 
     def remove_claims_of(self, inboxes: Iterable[str]) -> None:
-        """Remove dead processes from all lock queues, and so release the locks that they held.
-
-        Each process is identified by its inbox, the name of the socket on which it received notifications.
-        """
+        """Remove the claims and watches of clients that have ended."""
         self.db.execute("DELETE FROM tombstone WHERE until <= ?", (self.now,))
         for inbox in inboxes:
             self.alive[inbox] = False
@@ -186,14 +178,12 @@ class TurnstileTransaction(ClaimsTransaction):
         if claim.inbox and claim.inbox != inbox:
             self._signal_attached(address, stored, claim.inbox)
         if claim.inbox == self.inbox:
-            # We are renewing a lease that may have been handed to us by another process, whose id is `inbox`.
-            # Treat that process as alive even if it has exited. Its other leases could otherwise be deleted as
-            # abandoned before we take them over.
+            # The process `inbox` may have handed this lease over and exited. It counts as alive, or its other leases
+            # could be removed before we take them over.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead_blockers(address, stored) or stored
             if self._is_resizable(address):
-                # Older holdfast versions that share this database may leave clients waiting although permits are free.
-                # Grant those permits now: `_remove` does so even with nothing to remove.
+                # Older releases that share this file may leave claims waiting that fit. `_remove` admits them.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

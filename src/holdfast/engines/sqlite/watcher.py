@@ -1,7 +1,6 @@
-"""Detects the death of a process that is ahead of this client in a lock's queue, so that the client
-is not left waiting for it.
+"""Detects the death of processes that are ahead of this client in a queue.
 
-The checks do not use the SQLite database. Only a death leads to a transaction.
+The checks do not use the SQLite file. Only a death leads to a transaction.
 """
 
 from __future__ import annotations
@@ -12,38 +11,32 @@ from collections.abc import Callable, Iterable
 from ...model import Signal
 
 TICK_S = 0.02
-"""While a client waits for a lock, it checks regularly whether the processes ahead of it are alive. This is the
-interval between checks, in seconds.
-"""
+"""The interval between checks while the client waits."""
 
 CHECKS_PER_TICK = 16
-"""The maximum number of processes to check for liveness in one periodic check. If there are more, they take turns.
-
-The limit keeps the cost to a fraction of a percent of one CPU core.
-"""
+"""If more processes are watched, they take turns. That keeps the cost to a fraction of a percent of one core."""
 
 
 class ProcessWatcher:
-    """A monitor that detects the death of processes that are ahead of this client in a lock's queue."""
+    """The watcher of the processes that are ahead of this client.
 
-    # Any thread may call `expect`, `include` and `forget`. Only one thread may call `tick`.
+    Any thread may call `expect`, `include` and `forget`. Only one thread may call `tick`.
+    """
 
     def __init__(self, is_alive: Callable[[str], bool]) -> None:
         self._is_alive = is_alive
         self._expected: dict[Signal, str] = {}
-        # Any thread may append to this deque, and only the method `tick` takes items out. The attributes that follow
-        # are used only during `tick`, so they need no mutex.
+        # Any thread may append, and only `tick` takes items out. Only `tick` uses the attributes below, so they need no
+        # mutex.
         self._changes: deque[tuple[str, Signal | None, Iterable[str] | None]] = deque()
         self._waiting: dict[str, set[Signal]] = {}  # this client's waiters and watchers, by address
-        # For each process that we monitor for crashes: the names of the locks where it is ahead of us in the queue.
+        # For each watched process, the addresses at which it is ahead.
         self._ahead: dict[str, dict[str, None]] = {}
         self._turns: deque[str] = deque()
 
     @property
     def needed(self) -> bool:
-        """Whether this client is waiting for a lock, and therefore needs to check if the
-        processes ahead of it have crashed.
-        """
+        """Whether this client waits at a turnstile or watches one, so that ticks are needed."""
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
@@ -90,11 +83,7 @@ class ProcessWatcher:
             self._ahead[inbox][address] = None
 
     def _next(self) -> list[str]:
-        """Pick the next few processes to check for a crash, and return their ids.
-
-        This method cycles through the processes that are ahead of this client in a lock's queue. It
-        drops those that no longer are.
-        """
+        """Return the next few processes to check, and drop those that are no longer ahead."""
         batch: list[str] = []
         for _ in range(min(CHECKS_PER_TICK, len(self._turns))):
             inbox = self._turns.popleft()
