@@ -1,7 +1,4 @@
-"""The connections of an asyncio client to a Redis or Valkey cluster, shared by all tasks of its event loop.
-
-The design is explained in cluster.py, which has the synchronous version.
-"""
+"""The link to a Redis or Valkey cluster for an event loop. cluster.py explains the design."""
 
 from __future__ import annotations
 
@@ -35,14 +32,10 @@ class AsyncClusterLink(AsyncRedisLink):
         super()._start()
         self._slots = SlotMap(self._cluster)
         self._nodes: dict[Address, AsyncRedisLink] = {}
-        # Maps the address of a cluster node to the pub/sub connection that receives this
-        # client's notifications from it.
+        # By node, the subscriber to this client's inbox.
         self._node_subscribers: dict[Address, AsyncRedisSubscriber] = {}
-        # Maps a pub/sub channel to the connection that listens on it. Each channel announces changes to one
-        # lock's holders and waiters.
+        # By channel, the subscriber to a turnstile's changes.
         self._watchers: dict[bytes, AsyncRedisSubscriber] = {}
-
-    # The following methods send requests to the nodes of the cluster.
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         body = request.body
@@ -73,7 +66,6 @@ class AsyncClusterLink(AsyncRedisLink):
         return await node.exchange(batch.bodies, timeout_s * batch.share)
 
     def _node(self, address: Address) -> AsyncRedisLink:
-        """Return the connections to a node of the Redis cluster."""
         if self._closed:
             raise Misuse("this client is closed")
         node = self._nodes.get(address)
@@ -83,17 +75,11 @@ class AsyncClusterLink(AsyncRedisLink):
             self._subscribe_at(address)
         return node
 
-    # The following methods subscribe to notifications about locks.
-
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return await super().listen(Deduplicator(deliver), resync, timeout_s)
 
     def _subscribe_at(self, address: Address) -> None:
-        """Subscribe to this client's lock notifications on the Redis cluster node at ``address``, in addition to
-        the existing subscriptions.
-        """
-        # A Redis cluster forwards pub/sub messages between its nodes, but slowly. Subscribing directly on the node at
-        # `address` gets us that node's messages sooner.
+        """Subscribe to the inbox at this node too, because the cluster forwards messages slowly."""
         server = self._cluster.node.at(*address)
 
         async def connect(timeout_s: float) -> SharedRedisConnection:
@@ -112,7 +98,7 @@ class AsyncClusterLink(AsyncRedisLink):
         subscriber.task = asyncio.create_task(subscriber.run(), name="holdfast-redis-signals")
 
     async def _open_connection(self, timeout_s: float) -> SharedRedisConnection:
-        """Connect to any reachable cluster node, to receive published messages."""
+        """Connect to any reachable node, for signals."""
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
         if self._slots.stale:

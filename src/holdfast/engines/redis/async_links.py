@@ -1,4 +1,4 @@
-"""The connections of one client to one Redis server, for all tasks of an event loop."""
+"""The link to one Redis server for an event loop."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from .target import RedisTarget
 
 
 class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
-    """The connections of one client to one Redis server, shared by all tasks of an event loop."""
+    """A link with one connection for requests and one for signals, which all tasks share.
 
-    # There is one connection for requests, and one for published messages. `channel_of` returns the Redis channel on
-    # which changes of a queue are published.
+    ``channel_of`` returns the channel on which a turnstile's changes are published.
+    """
 
     def __init__(self, server: RedisTarget, channel_of: Callable[[Turnstile], bytes]) -> None:
         super().__init__(monotonic)
@@ -39,13 +39,11 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
         self._link_for_wait: AsyncRedisLink | None = None
         self._subscriber: AsyncRedisSubscriber | None = None
         self._subscriber_lock = asyncio.Lock()
-        # True if the server has turned out to be no longer the primary. The pub/sub connection must then reconnect,
-        # just like the connection for commands.
+        # The server is no longer the primary, so the subscriber must reconnect too.
         self._has_left_server = False
         self._closed = False
 
     async def exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
-        """Send several requests at once. Return a reply or an exception for each request."""
         if not any(type(body) is WaitCommand for body in bodies):
             return await super().exchange(bodies, timeout_s)
         if self._link_for_wait is None:
@@ -56,11 +54,7 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     def _new_link(self) -> AsyncRedisLink:
         return AsyncRedisLink(self._server, self._channel_of)
 
-    # The following methods manage the connection that carries requests, as opposed to notifications.
-
     async def _connect(self, timeout_s: float) -> SharedRedisConnection:
-        """Open a new connection for requests."""
-        # Tasks that call this at the same time share the connection.
         if self._closed:
             raise Misuse("this client is closed")
         if self._connecting is None:
@@ -95,8 +89,6 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
         for link in (self, self._link_for_wait):
             if link is not None and link._connection is not None:
                 link._connection.close()
-
-    # The following methods subscribe this client to notifications about locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._subscriber is not None and not self._closed:
@@ -146,7 +138,6 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
             await self._connection.lost
 
     def abandon(self) -> None:
-        """In a forked child process, drop the connections inherited from the parent. The parent can still use them."""
         for connection in (self._connection, self._subscriber.connection if self._subscriber is not None else None):
             if connection is not None and not connection.closed:
                 connection.abandon()

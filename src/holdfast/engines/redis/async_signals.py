@@ -1,7 +1,4 @@
-"""Receiving Pub/Sub notifications from a Redis server with asyncio.
-
-The design is explained in signals.py, which has the synchronous version.
-"""
+"""Receiving signals from a Redis server with asyncio. signals.py explains the design."""
 
 from __future__ import annotations
 
@@ -27,8 +24,7 @@ class AsyncRedisSubscriber:
         self,
         open_connection: Callable[[float], Awaitable[SharedRedisConnection]],
         where: str,
-        # The Redis channels to listen on. Each is mapped to the lock or group that it reports on, such as
-        # "lock:invoice". The client's private channel is mapped to ''.
+        # By channel, the address of its turnstile, or '' for the inbox.
         channels: dict[bytes, str],
         deliver: Deliver,
         # Called after each reconnect, because messages may have been missed.
@@ -118,10 +114,7 @@ class AsyncRedisSubscriber:
             )
 
     async def add(self, channel: bytes, address: str, timeout_s: float) -> None:
-        """Subscribe to a Redis channel on which changes of a queue are published.
-
-        Raises `Unavailable` if the server does not confirm the subscription in time.
-        """
+        """Subscribe to a turnstile's channel. Raises `Unavailable` if the server does not confirm that in time."""
         self._channels[channel] = address
         confirmed = self._confirmed.setdefault(channel, asyncio.Event())
         if self.connection is not None and not confirmed.is_set():
@@ -134,7 +127,6 @@ class AsyncRedisSubscriber:
             raise Unavailable(why) from None
 
     def remove(self, channel: bytes) -> None:
-        """Unsubscribe from a Redis channel."""
         self._confirmed.pop(channel, None)
         if self._channels.pop(channel, None) is not None and self.connection is not None:
             self.connection.transport.write(pack("UNSUBSCRIBE", channel))
@@ -145,7 +137,6 @@ class AsyncRedisSubscriber:
             self.connection.close()
 
     async def close(self) -> None:
-        """Cancel the subscriber's task and close its connection."""
         if self.task is not None:
             self.task.cancel()
             await asyncio.wait({self.task})

@@ -1,9 +1,7 @@
-"""The Lua scripts that read and write cells on Redis. Each operation is one script call.
+"""The Lua scripts for cells on Redis. Each operation is one script call.
 
-A cell is a stored value plus a dictionary of entries. Only the holder of a lock may write it.
-
-Each cell is stored in two Redis hashes. One has the value, its version, and the identity of the permitted writer. The
-other has the dictionary. The value may be large, so a script fetches it only in order to return it.
+A cell is two hashes: one has the value, its version and the fence, and the other has the entries. The value may be
+large, so a script fetches it only in order to return it.
 """
 
 from __future__ import annotations
@@ -18,15 +16,8 @@ local layout, turnstile, token, claim, opening, version, op, applied = unpack(fo
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
 """
 
-# This script saves the caller's fencing token next to a stored value. Writes with older tokens are refused from then
-# on. The reply is a list:
-#   1. 1 if accepted, 0 if refused
-#   2. the value's version
-#   3. the fencing token that is saved now
-#   4. the value, or nil
-#   5. unused by this script
-#   6. 1 if the caller's token is from a different lock than the one that protects the value
-#   7. the name of the lock that protects the value
+# OPEN and PUT reply with a list: 1 if accepted or else 0, the version, the fence's token, the value or nil, a digit for
+# each change that says whether it was applied, 1 if OPEN's lease is of another turnstile, and the cell's turnstile.
 OPEN = Script(
     LAYOUT_LINE,
     _CELL,
@@ -50,8 +41,6 @@ return {accepted and 1 or 0, tonumber(version), token, accepted and call('HGET',
 """,
 )
 
-# This script writes a value to Redis, if the caller's fencing token and expected version match the stored ones. It
-# returns the fields of a `CellReply`, starting with 1 for success or 0 for refusal.
 PUT = Script(
     LAYOUT_LINE,
     _CELL,
@@ -80,9 +69,7 @@ return {1, version, token, false, applied, 0, turnstile}
 """,
 )
 
-# This script reads a stored record, which has one main value and any number of key-value entries. If the first
-# argument is '1', the main value is included. The next argument is 'all' to read all entries, or 'keys'
-# followed by the keys to read.
+# ARGV[1] is '1' to include the value. ARGV[2] is 'all', or 'keys' followed by the keys of the entries to read.
 READ = Script(
     LAYOUT_LINE,
     _CELL,

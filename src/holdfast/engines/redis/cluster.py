@@ -1,12 +1,10 @@
-"""The connections of a synchronous client to a Redis or Valkey cluster, shared by all threads of a process.
+"""The link to a Redis or Valkey cluster for threads.
 
-All keys of one lock or stored value have the same hash tag, so they are on the same node.
+All keys of a turnstile or cell have the same hash tag, so they are on the same node.
 
-Notifications for a single client use ordinary Pub/Sub, which the cluster forwards to every node. Forwarding can take 40
-ms, because cluster nodes do not set TCP_NODELAY. To avoid that delay, a client also subscribes on each node that it
-sends requests to. A notification may then arrive twice, and the client drops the duplicate.
-
-Notifications about changes to a queue use sharded Pub/Sub if the servers support it (Redis 7).
+Signals for one client use ordinary Pub/Sub, which the cluster forwards to every node. That can take 40 ms, because the
+nodes do not set TCP_NODELAY. So a client also subscribes on each node that it sends requests to, and drops duplicates.
+Changes of a turnstile use sharded Pub/Sub if the servers support it (Redis 7).
 """
 
 from __future__ import annotations
@@ -45,14 +43,10 @@ class ClusterLink(RedisLink):
         super()._start()
         self._slots = SlotMap(self._cluster)
         self._nodes: dict[Address, RedisLink] = {}
-        # Maps the address of a cluster node to the pub/sub connection that receives this
-        # client's notifications from it.
+        # By node, the subscriber to this client's inbox.
         self._node_subscribers: dict[Address, RedisSubscriber] = {}
-        # Maps a pub/sub channel to the connection that listens on it. Each channel announces changes to one
-        # lock's holders and waiters.
+        # By channel, the subscriber to a turnstile's changes.
         self._watchers: dict[bytes, RedisSubscriber] = {}
-
-    # The following methods send requests to the nodes of the cluster.
 
     def call(self, request: Request[T], timeout_s: float) -> T:
         body = request.body
@@ -71,11 +65,7 @@ class ClusterLink(RedisLink):
         return run(operation, lambda batches: self._send(batches, max(0.001, until - monotonic()), waits))
 
     def _send(self, batches: Sequence[NodeBatch], timeout_s: float, waits: bool) -> list[list[Any]]:
-        """Send each batch of requests to its Redis cluster node, all in parallel, and return a list
-        of replies for each batch.
-
-        If all connections to a node are in use, ``waits`` says whether to wait for one instead of opening another.
-        """
+        """Send the batches in parallel, and return the replies of each. For ``waits``, see `RedisLink.exchange`."""
 
         def exchange(batch: NodeBatch) -> list[Any]:
             node = self._node(batch.node)
@@ -105,7 +95,6 @@ class ClusterLink(RedisLink):
         return [replies.get(number, [lost] * len(batch.bodies)) for number, batch in enumerate(batches)]
 
     def _node(self, address: Address) -> RedisLink:
-        """Return the `RedisLink` (the connections) for the cluster node at ``address``, creating it on first use."""
         if self._closed:
             raise Misuse("this client is closed")
         node = self._nodes.get(address)
@@ -115,17 +104,11 @@ class ClusterLink(RedisLink):
             self._subscribe_at(address)
         return node
 
-    # The following methods subscribe to notifications about locks.
-
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return super().listen(Deduplicator(deliver), resync, timeout_s)
 
     def _subscribe_at(self, address: Address) -> None:
-        """Subscribe to this client's lock notifications on the Redis cluster node at ``address``.
-        Subscriptions on other nodes stay open.
-        """
-        # The cluster forwards each pub/sub message to all nodes, but that takes time. Subscribing directly at the node
-        # that publishes a message gets it sooner.
+        """Subscribe to the inbox at this node too, because the cluster forwards messages slowly."""
         server = self._cluster.node.at(*address)
 
         def connect(timeout_s: float) -> RedisConnection:
@@ -145,7 +128,7 @@ class ClusterLink(RedisLink):
             threading.Thread(target=subscriber.run, name="holdfast-redis-signals", daemon=True).start()
 
     def _open_connection(self, timeout_s: float) -> RedisConnection:
-        """Connect to any reachable cluster node, to receive published messages."""
+        """Connect to any reachable node, for signals."""
         until = monotonic() + timeout_s
         if self._slots.stale:
             self._run_on_nodes(load_slots(self._slots), timeout_s / 2)

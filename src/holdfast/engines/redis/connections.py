@@ -21,7 +21,6 @@ log = get_logger("holdfast.redis")
 
 
 def outcome_unknown(where: str, why: object) -> OutcomeUnknown:
-    """Return the exception for a request to a Redis server that got no reply."""
     return OutcomeUnknown(f"Redis at {where} may or may not have executed the request: {why}")
 
 
@@ -59,10 +58,9 @@ class RedisConnection:
         return False
 
     def ask(self, payload: bytes, timeout_s: float) -> Any:
-        """Send one request, and return its reply, or an `OutcomeUnknown` exception if the server does not answer."""
+        """Send one request, and return its reply, or an `OutcomeUnknown` if there is none."""
         if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
-            # Setting the socket's timeout costs a system call, so do it only if the current timeout is not
-            # close enough to `timeout_s`.
+            # Setting the timeout costs a system call, so one that is close enough is kept.
             self._socket_timeout_s = timeout_s
             self.sock.settimeout(timeout_s)
         replies: list[Any] = []
@@ -82,11 +80,7 @@ class RedisConnection:
         return replies[0]
 
     def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
-        """Send ``payload``, which contains ``count`` encoded Redis commands, and return the list of their replies.
-
-        A timeout or a broken connection does not raise. Instead, the list has an `OutcomeUnknown` object in
-        place of each missing reply.
-        """
+        """Send ``count`` encoded commands, and return their replies, with an `OutcomeUnknown` for each missing one."""
         if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
             self._socket_timeout_s = timeout_s
             self.sock.settimeout(timeout_s)
@@ -101,9 +95,6 @@ class RedisConnection:
         return replies
 
     def _fail(self, error: Exception, timeout_s: float) -> OutcomeUnknown:
-        """Close the connection after ``error`` has interrupted a request. Return the `OutcomeUnknown` exception
-        to report for that request.
-        """
         self.close()
         why = f"no reply within {timeout_s:.1f} s" if isinstance(error, TimeoutError) else error
         return outcome_unknown(self.where, why)
@@ -128,9 +119,7 @@ class RedisConnection:
 
 
 class SharedRedisConnection(asyncio.Protocol):
-    """A connection to one Redis server, shared by all tasks of an event loop."""
-
-    # A task does not wait for the replies to other tasks before it sends a request.
+    """A connection to one Redis server, on which all tasks of an event loop pipeline their requests."""
 
     def __init__(self, connection: Any, where: str, on_reply: Callable[[Any], None] | None = None) -> None:
         self._loop = asyncio.get_running_loop()
@@ -138,7 +127,7 @@ class SharedRedisConnection(asyncio.Protocol):
         self._writer = connection._writer
         connection._reader = connection._writer = None  # otherwise redis-py would close the connection
         self._replies = ReplyParser()
-        # This has one tuple for each unanswered request: (future for its reply, time it was sent, time it times out).
+        # For each unanswered request: its future, when it was sent, and when it times out.
         self._waiting: deque[tuple[asyncio.Future[Any], float, float]] = deque()
         # All requests share one timer, because requests rarely time out.
         self._timer: asyncio.TimerHandle | None = None
@@ -158,12 +147,8 @@ class SharedRedisConnection(asyncio.Protocol):
         return self.lost.done() or self.transport.is_closing()
 
     def is_idle(self, for_s: float) -> bool:
-        """Return whether no request is pending on this connection, and nothing has been received for
-        more than ``for_s`` seconds.
-        """
+        """Return whether no request is pending, and nothing has been received for more than ``for_s``."""
         return not self._waiting and self._loop.time() - self.received_at > for_s
-
-    # The event loop calls the following methods when something happens on the connection.
 
     def data_received(self, data: bytes) -> None:
         self.received_at = self._loop.time()
@@ -194,8 +179,6 @@ class SharedRedisConnection(asyncio.Protocol):
             future = self._waiting.popleft()[0]
             if not future.done():
                 future.set_result(reply)
-
-    # The following methods are called by the tasks that use this connection, not by the event loop.
 
     def send(self, payload: bytes, timeout_s: float = NEVER_S) -> asyncio.Future[Any]:
         """Send ``payload``, one encoded Redis command, and return a future for its reply."""
@@ -263,7 +246,7 @@ class SharedRedisConnection(asyncio.Protocol):
         self.transport.close()
 
     def abandon(self) -> None:
-        """Drop the connection that a forked child process inherited. The parent process can still use it."""
+        """Drop the connection in a forked child. The parent can still use it."""
         sock = self.transport.get_extra_info("socket")
         null = os.open(os.devnull, os.O_RDWR)
         os.dup2(null, sock.fileno(), inheritable=False)
@@ -279,7 +262,6 @@ _abandoned: list[SharedRedisConnection] = []
 async def open_connection(
     server: RedisTarget, timeout_s: float, on_reply: Callable[[Any], None] | None = None
 ) -> SharedRedisConnection:
-    """Connect to a Redis server. All tasks of the running event loop can share the connection."""
     loop = asyncio.get_running_loop()
     started = loop.time()
     task = asyncio.current_task()

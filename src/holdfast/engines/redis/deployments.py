@@ -24,7 +24,7 @@ class SentinelAddresses(NamedTuple):
 
     sentinels: tuple[RedisTarget, ...]
     service: str
-    # The options for connecting to the primary Redis server.
+    # The options for connecting to the primary.
     primary: RedisTarget
     identity: str
 
@@ -34,9 +34,10 @@ class SentinelAddresses(NamedTuple):
 
 
 class ClusterAddresses(NamedTuple):
-    """The addresses of some nodes of a Redis cluster, and the options for connections."""
+    """Some nodes of a Redis cluster, and the options for connections.
 
-    # `remap` translates an address that the cluster reports into one that this machine can reach.
+    ``remap`` translates an address that the cluster reports into one that this machine can reach.
+    """
 
     seeds: tuple[Address, ...]
     node: RedisTarget
@@ -90,11 +91,7 @@ def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:
 
 
 def split_acks(url: str) -> tuple[str, ReplicaAcks | None]:
-    """Remove the options ``wait_replicas`` and ``wait_timeout_s`` from a Redis URL, and parse them. These options make
-    each write wait until replicas have acknowledged it.
-
-    Return the shortened URL and the parsed options, or ``(url, None)`` if the URL has neither option.
-    """
+    """Return the URL without ``wait_replicas`` and ``wait_timeout_s``, and these parsed (None if it has neither)."""
     before, mark, query = url.partition("?")
     options = parse_options(query)
     found = {name: text for name, text in options.items() if name in ("wait_replicas", "wait_timeout_s")}
@@ -118,28 +115,21 @@ def _is_managed(kind: type) -> bool:
     return any(base.__name__ == "SentinelManagedConnection" for base in kind.__mro__)
 
 
-# The code below parses URLs that name several hosts.
-
-
 class _UrlParts(NamedTuple):
     """The parsed parts of a Redis Sentinel or cluster URL, which can list several hosts."""
 
     hosts: list[Address]
     path: str
     server: RedisTarget
-    """The connection options that all hosts in the URL share. The address here is just a placeholder, localhost, to be
-    replaced with each real host.
-    """
+    """The options that all hosts share. Its address, localhost, is a placeholder."""
     own_options: dict[str, str]
 
 
 def _split(url: str, port: int, asynchronous: bool, form: str, own_options: Sequence[str] = ()) -> _UrlParts:
-    """Parse a Redis URL with several hosts. Return its hosts, its path, its connection settings,
-    and holdfast's own options.
+    """Parse a URL with several hosts.
 
-    ``port`` is the default port. ``asynchronous`` says whether the settings are for asyncio connections. ``form`` is
-    an example of a valid URL, to show in error messages. ``own_options`` names the query parameters that are for
-    holdfast rather than for redis-py.
+    ``port`` is the default port, and ``form`` a valid URL for error messages. ``own_options`` names the query
+    parameters that are for holdfast rather than for redis-py.
     """
     scheme, _, rest = url.partition("://")
     rest, _, query = rest.partition("?")
@@ -197,14 +187,9 @@ def _cluster_at(url: str, asynchronous: bool) -> ClusterAddresses:
 
 
 def _join(hosts: Sequence[Address]) -> str:
-    """Return a text that identifies a group of servers by their addresses."""
-    # An address such as localhost refers to a different server on each machine, so prefix the result
-    # with this machine's host name.
+    """Return the identity of a group of servers. With localhost among them, it includes this machine's name."""
     local = any(host in ("localhost", "127.0.0.1", "::1") for host, _ in hosts)
     return (f"{platform.node()}:" if local else "") + ",".join(sorted(f"{host}:{port}" for host, port in hosts))
-
-
-# The following code extracts connection settings from a redis-py client that the user passes instead of a URL.
 
 
 _NODE_OPTIONS = (
@@ -212,10 +197,7 @@ _NODE_OPTIONS = (
     "socket_keepalive_options", "client_name", "driver_info", "lib_name", "lib_version", "socket_read_size",
     "encoding", "encoding_errors",
 )  # fmt: skip
-"""The options that holdfast copies from a redis-py cluster client for its own connections to the nodes.
-
-With TLS, it also copies every option whose name starts with ``ssl_``.
-"""
+"""The options that are copied from a redis-py cluster client. With TLS, so are all that start with ``ssl_``."""
 
 
 def _cluster_of(client: Any) -> tuple[bool, ClusterAddresses]:

@@ -1,13 +1,8 @@
-"""The engine for Redis and Valkey.
+"""The engine for Redis and Valkey. Each operation is one Lua script call.
 
-Each operation is one Lua script call. The call that releases a lock also grants it to the next waiter.
-
-All guarantees hold as long as the server keeps its data. A failover to a replica may lose locks, and a restart without
-persistence does lose them.
-
-Fencing tokens keep increasing even then, because they are timestamps from the server's clock. So a new holder still
-gets a higher token than any former holder. A value protected by the lock can thus reject a former holder's writes,
-unless the value was lost too.
+All guarantees hold as long as the server keeps its data. A failover may lose claims, and a restart without persistence
+does lose them. Tokens keep rising even then, because they come from the server's clock. So a cell still refuses a
+former holder's writes, unless it was lost too.
 """
 
 from __future__ import annotations
@@ -76,9 +71,7 @@ CAPABILITIES = Capabilities(
 )
 
 RENEW_BATCH = 100
-"""The maximum number of leases to renew in one script call. A full batch keeps the Redis server busy
-for about half a millisecond.
-"""
+"""How many leases one script call renews. That keeps the server busy for about half a millisecond."""
 
 _FIVE, _SIX, _SEVEN = bulk("5"), bulk("6"), bulk("7")
 _YES, _NO = bulk("1"), bulk("0")
@@ -157,26 +150,17 @@ class RedisEngine:
         return AsyncRedisLink(deployment, self.changed_channel)
 
     def changed_channel(self, turnstile: Turnstile) -> bytes:
-        """Return the name of the Redis channel on which changes to the queue of a lock are published."""
         return self._keys.first(turnstile.address)
-
-    # The following methods build the Redis requests that operate on the queues of locks, elections and groups.
 
     def ping(self) -> Request[None]:
         return Request("ping", pack("PING"), ignore)
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool, *, direct: bool = False) -> Request[ClaimStatus]:
-        """Build the Redis request that acquires a lock, or joins its queue if another client holds it.
+        """Build the request that enters a claim.
 
-        - ``turnstile``: the lock.
-        - ``claim``: the details of this attempt, such as its id and TTL.
-        - ``nowait``: do not join the queue.
-
-        A client's first request also detects whether the server is a Redis cluster. The keyword argument
-        ``direct=True`` skips that.
+        Unless ``direct`` is true, a client's first requests also find out whether the server has hash slots, which need
+        other key names.
         """
-        # Redis Cluster needs different key names than a single Redis server does. If we do not know yet which of the
-        # two we are connected to, let this lock request find out.
         if not self._keys.is_settled and not direct:
             return Request("enter", partial(self._first_enter, turnstile, claim, nowait), same)
         if is_exclusive(turnstile):
@@ -198,8 +182,7 @@ class RedisEngine:
         packed = b"%b%b$%d\r\n%b%b\r\n%b$%d\r\n%b\r\n%b" % (
             _SEVEN, keys.packed, len(keys.tombstone) + size, keys.tombstone, id, keys.last_token, size, id, arguments
         )  # fmt: skip
-        # The byte string `packed` contains 18 Redis arguments: 1 key count + 7 keys + 1 request id +
-        # 9 values from `arguments`.
+        # The 18 arguments are the count of keys, 7 keys, the claim's id, and 9 in `arguments`.
         return ScriptCall(scripts.ENTER, 18, packed)
 
     def _first_enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
@@ -214,9 +197,6 @@ class RedisEngine:
         self, nowait: bool, kind: str, capacity: int, announces: bool, weight: int, ttl_s: float, inbox: str,
         owner: str, payload: bytes,
     ) -> bytes:  # fmt: skip
-        """Encode the arguments of the Lua script call that joins a lock's queue, and return them as
-        bytes in the Redis protocol.
-        """
         return b"".join((
             _YES if nowait else _NO,
             bulk(b"%d" % weight),
@@ -262,7 +242,6 @@ class RedisEngine:
         return Request("renew", body, parse_renewed([claim.id for _, claim in batch]))
 
     def _renew_locks(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
-        """Renew the leases of several exclusive locks."""
         found = yield from as_operation(self._locks.renew(batch))
         others = [item for item in batch if item[1].id not in found]
         if others:
@@ -282,7 +261,6 @@ class RedisEngine:
         return found
 
     def _renew_batches(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Sequence[tuple[Turnstile, Claim]]]:
-        """Split lease renewals into batches that can each be sent in one request."""
         groups: dict[tuple[bool, int], list[tuple[Turnstile, Claim]]] = {}
         for item in items:
             slot = self._keys.slot(item[0].address) if self._keys.by_slot else 0
@@ -298,8 +276,6 @@ class RedisEngine:
 
     def _look_call(self, turnstile: Turnstile) -> ScriptCall:
         return ScriptCall(scripts.LOOK, 6, _FIVE + self._keys.of_turnstile(turnstile.address).packed)
-
-    # The following methods build the requests for cells (values that only a lock's holder may write).
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         packed = self._keys.pack_cell(cell) + _pack_fence(fence)
@@ -326,8 +302,7 @@ class RedisEngine:
     def drop(self, cell: str) -> Request[bool]:
         return Request("drop", ScriptCall(cell_scripts.DROP, 3, self._keys.pack_cell(cell)), parse_bool)
 
-    # Methods whose annotations use the type `list` must be defined above this line, because below it the name
-    # refers to the method `list`.
+    # Below this line, `list` in an annotation would mean the method.
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return Request("list", lambda: self._listing.page(prefix, start), same)
@@ -337,13 +312,10 @@ class RedisEngine:
 
 
 def _with_acks(request: Request[T], acks: ReplicaAcks, has_written: Callable[[T], bool]) -> Request[T]:
-    """Wrap a Redis ``request``, so that it also waits until enough replicas have confirmed its write.
+    """Make ``request`` wait for the replicas, if ``has_written`` says of its result that it wrote.
 
-    ``acks`` says how many replicas must confirm, and how soon. ``has_written`` tells from the request's result
-    whether anything was written.
-
-    If too few replicas confirm a write in time, the new request raises `OutcomeUnknown`, because a failover could lose
-    the write. The caller must then repeat the write or undo it.
+    If too few confirm in time, it raises `OutcomeUnknown`, because a failover could lose the write. The caller must
+    then repeat the write or undo it.
     """
     timeout_ms = math.ceil(acks.timeout_s * 1000)  # round up, because WAIT with 0 waits for ever
     wait = Request(request.op, WaitCommand(pack("WAIT", str(acks.replicas), str(timeout_ms))), int)

@@ -1,10 +1,8 @@
-"""Collecting the settings and state of Redis or Valkey for the command `holdfast doctor`.
-
-This works for a standalone server, for a Sentinel setup, and for a cluster.
+"""The facts about a Redis or Valkey server, Sentinel service or cluster, for `holdfast doctor`.
 
 Only read-only commands are sent: INFO, CONFIG GET, TIME, PING, ACL WHOAMI, ACL DRYRUN, CLUSTER INFO, CLUSTER NODES and
-SENTINEL MASTER. To measure latency, a read-only Lua script is also called with EVALSHA. The script is never uploaded,
-so a server that lacks it just replies NOSCRIPT.
+SENTINEL MASTER. To measure latency, a read-only script is called with EVALSHA. It is never uploaded, so a server that
+lacks it just replies NOSCRIPT.
 """
 
 from __future__ import annotations
@@ -56,10 +54,7 @@ NEEDS_BY_SENTINEL = (("ROLE",),)
 
 
 def needed_commands(key: str) -> Commands:
-    """Return the Redis commands that holdfast needs, with sample arguments for a permission check by ACL DRYRUN.
-
-    ``key`` is the Redis key to use in those arguments.
-    """
+    """Return the commands that holdfast needs, with sample arguments for ACL DRYRUN."""
     return (
         ("EVALSHA", "0" * 40, "1", key), ("EVAL", "return 1", "1", key), ("PING",), ("SCAN", "0"),
         ("SUBSCRIBE", CHANNEL), ("UNSUBSCRIBE", CHANNEL), ("PUBLISH", CHANNEL, ""), ("HSET", key, "a", "b"),
@@ -68,7 +63,7 @@ def needed_commands(key: str) -> Commands:
 
 
 def read_facts(engine: RedisEngine, timeout_s: float, measure_s: float) -> EngineFacts:
-    """Read the settings and the state of all Redis servers that store the locks, replicas included."""
+    """Read the settings and the state of all servers, replicas included."""
     deployment = engine.deployment
     says: dict[str, str] = {"deployment": "standalone"}
     call = engine.read("holdfast doctor", None).body.by_sha()
@@ -96,10 +91,7 @@ def read_facts(engine: RedisEngine, timeout_s: float, measure_s: float) -> Engin
 
 
 def access_to(servers: Sequence[RedisTarget], addresses: Sequence[str]) -> ServerAccess | None:
-    """Describe the security of the connections to these Redis servers: whether they use a login, encryption and
-    certificate verification. Return None if any uses a Unix socket.
-    """
-    # `addresses` lists the `host:port` addresses of the servers.
+    """Describe how the servers at ``addresses`` (host:port) are secured. Return None if any uses a Unix socket."""
     if any("path" in server.options for server in servers):
         return None
     logins = ("password", "credential_provider", "ssl_certfile")
@@ -111,11 +103,7 @@ def access_to(servers: Sequence[RedisTarget], addresses: Sequence[str]) -> Serve
     )
 
 
-# The following functions read the settings and the state of a single Redis server.
-
-
 def read_server(server: RedisTarget, call: bytes, needs: Commands, timeout_s: float, measure_s: float) -> NodeFacts:
-    """Connect to a Redis server, and read its settings and state."""
     connection = RedisConnection(server, timeout_s)
     try:
         return read_connected(connection, call, needs, timeout_s, measure_s)
@@ -126,11 +114,10 @@ def read_server(server: RedisTarget, call: bytes, needs: Commands, timeout_s: fl
 def read_connected(
     connection: RedisConnection, call: bytes, needs: Commands, timeout_s: float, measure_s: float
 ) -> NodeFacts:
-    """Read the settings and the state of a connected Redis server, and measure its latency.
+    """Read the settings and the state of a server, and measure its latency for ``measure_s``.
 
-    ``call`` is an encoded command to time in addition to PING, or empty for none. ``measure_s`` is how many seconds
-    to spend on measuring. ``needs`` lists the commands for which to check the user's permissions. ``timeout_s``
-    limits the wait for each reply.
+    ``call`` is an encoded command to time besides PING, or empty. ``needs`` lists the commands whose permissions are
+    checked. ``timeout_s`` limits the wait for each reply.
     """
 
     def execute(*words: str) -> Any:
@@ -167,18 +154,13 @@ def read_connected(
 def _read_config(
     execute: Callable[..., Any], info: dict[str, str], says: dict[str, str], unread: dict[str, str]
 ) -> None:
-    """Read the settings of a Redis server with CONFIG GET. The function ``execute`` sends one command to the server.
-
-    Each setting is stored in the dict ``says``. If CONFIG GET is refused, the setting is looked up in ``info``, the
-    output of INFO. If that fails too, the error is stored in the dict ``unread``.
-    """
+    """Put the settings into ``says``, from INFO where CONFIG GET is refused, and the errors into ``unread``."""
     for name in CONFIG:
         reply = execute("CONFIG", "GET", name)
         if type(reply) is ErrorReply:
             unread[name] = one_line(reply.text)
         elif unwrap(reply):
             says[name] = reply[1].decode(errors="replace")
-    # If CONFIG GET was refused, fall back on the output of INFO for the settings that it includes.
     for name, in_info in (("maxmemory", "maxmemory"), ("maxmemory-policy", "maxmemory_policy")):
         if name in unread and in_info in info:
             says[name] = info[in_info]
@@ -193,12 +175,7 @@ def _replicas(primary: NodeFacts) -> list[str]:
 
 
 def _read_replica(server: RedisTarget, primary: NodeFacts, host: str, needs: Commands, timeout_s: float) -> NodeFacts:
-    """Read the settings and the state of the Redis replica at ``host``, for `holdfast doctor`.
-
-    ``server`` supplies the connection options, such as the password. ``primary`` is what was already read from the
-    primary. ``needs`` lists the commands for which to check the user's permissions. If the replica cannot be read, the
-    result contains the reason.
-    """
+    """Read the replica at ``host`` with the options of ``server``. If that fails, the result has the reason."""
     says, name, port = {"follows": primary.where}, *host.rpartition(":")[::2]
     try:
         if "path" in server.options:
@@ -213,15 +190,11 @@ def _read_replica(server: RedisTarget, primary: NodeFacts, host: str, needs: Com
 
 
 def _unwrap(reply: Any) -> Any:
-    """Return a reply of a Redis server, or raise the exception for an error reply."""
     return unwrap(reply_or_error(reply))
 
 
 def parse_fields(reply: Any, command: str, unread: dict[str, str]) -> dict[str, str]:
-    """Parse the ``name:value`` lines of a Redis reply, such as that to INFO, into a dict.
-
-    If ``reply`` is an error, return an empty dict, and store the error text in ``unread[command]``.
-    """
+    """Parse ``name:value`` lines. For an error reply, return {} and put its text into ``unread[command]``."""
     if type(reply) is ErrorReply:
         unread[command] = one_line(reply.text)
         return {}
@@ -242,11 +215,7 @@ def _read_clock(execute: Callable[..., Any], unread: dict[str, str]) -> ClockOff
 
 
 def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, str], unread: dict[str, str]) -> None:
-    """Find out which of the commands in ``needs`` the Redis ACL forbids for the current user.
-
-    ``execute`` sends one command to the server. The findings are added to the dict ``says``, as "user" and
-    "acl_denied". If the check itself fails, the error is added to the dict ``unread``, as "acl".
-    """
+    """Put the commands of ``needs`` that the ACL forbids into ``says``, or the check's error into ``unread``."""
     user = execute("ACL", "WHOAMI")
     if type(user) is ErrorReply:
         unread["acl"] = one_line(user.text)
@@ -263,9 +232,6 @@ def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, s
     says["acl_denied"] = " ".join(denied)
 
 
-# The following functions examine a Redis deployment that is managed by Sentinel.
-
-
 def _read_primary(
     addresses: SentinelAddresses, call: bytes, needs: Commands, timeout_s: float, measure_s: float
 ) -> NodeFacts:
@@ -277,10 +243,7 @@ def _read_primary(
 
 
 def _ask_sentinels(addresses: SentinelAddresses, timeout_s: float) -> dict[str, str]:
-    """Ask each Redis Sentinel how the monitored service is configured (quorum, failover timeout and so on).
-
-    Return these settings in a dict, together with the number of Sentinels and how many of them answered.
-    """
+    """Return the service's settings, the number of Sentinels, and how many of them answered."""
     settings: dict[str, str] = {}
     answering = 0
     for sentinel in addresses.sentinels:
@@ -311,13 +274,9 @@ def _ask_sentinel(sentinel: RedisTarget, command: bytes, timeout_s: float) -> An
         connection.close()
 
 
-# The following functions collect the facts about a Redis cluster.
-
-
 def _read_cluster(
     engine: RedisEngine, cluster: ClusterAddresses, needs: Commands, timeout_s: float, measure_s: float
 ) -> list[NodeFacts]:
-    """Read the settings and the state of each primary server of a Redis cluster."""
     slots = SlotMap(cluster)
     run(load_slots(slots), lambda batches: [_send(cluster, batch, timeout_s) for batch in batches])
 
@@ -362,7 +321,6 @@ def _call_at(engine: RedisEngine, slots: SlotMap, node: Address) -> bytes:
             if slots.owner(slot_of(call)) == node:
                 return call.by_sha()
         except Unavailable:
-            # We are trying key names until one hashes to the cluster server `node`. This name hashes to a slot that
-            # no server owns, so skip it.
+            # No node owns the slot of this name.
             continue
     return b""

@@ -1,4 +1,4 @@
-"""The connections of one client to one Redis server, for all threads of a process."""
+"""The link to one Redis server for threads."""
 
 from __future__ import annotations
 
@@ -37,34 +37,25 @@ from .target import RedisTarget
 T = TypeVar("T")
 
 MAX_CONNECTIONS = 64
-"""The maximum size of a process's pool of connections to one Redis server.
-
-When all are in use, a thread waits for a free one. Lease renewals never wait, and may exceed the limit.
-"""
+"""The size of a link's pool. When all are in use, a thread waits. Renewals never wait, and may exceed the limit."""
 
 
 MIN_RECONNECT_INTERVAL_S = 0.2
-"""The minimum time, in seconds, between two reconnects caused by a Redis server that refuses writes.
-
-After a failover, many requests may get such an error at once. This limit keeps each of them from
-causing its own reconnect.
-"""
+"""The least time between reconnects for refused writes. After a failover, many requests are refused at once."""
 
 
 class RedisLinkBase:
-    """The common base class of the blocking and the asynchronous connections of a client to Redis."""
+    """What the links for threads and for asyncio have in common."""
 
     lifeline = None
     inbox: str
-    # The client drops its connections when their server seems to be no longer the primary. This is the
-    # time at which it last did so.
+    # When the connections were last dropped because their server seemed to be no longer the primary.
     _left_at = -math.inf
 
     def _inbox_channels(self) -> dict[bytes, str]:
         return {f"{CHANNELS}{self.inbox}".encode(): ""}
 
     def _result(self, request: Request[T], reply: Any) -> T:
-        """Parse the reply to a request and return the result, or raise the exception for an error reply."""
         if type(reply) is ErrorReply:
             if reply.code in MAYBE_REPLACED and monotonic() - self._left_at > MIN_RECONNECT_INTERVAL_S:
                 self._left_at = monotonic()
@@ -75,7 +66,6 @@ class RedisLinkBase:
         return request.parse(reply)
 
     def _results(self, requests: Sequence[Request[T]], replies: Sequence[Any]) -> list[T | Exception]:
-        """Parse the replies to several requests. Return a result or an exception for each of them."""
         results: list[T | Exception] = []
         for request, reply in zip(requests, replies, strict=True):
             try:
@@ -90,11 +80,10 @@ class RedisLinkBase:
 
 
 class RedisLink(RedisLinkBase):
-    """The connections of one client to one Redis server, shared by all threads of a process."""
+    """A link that all threads share. ``channel_of`` returns the channel for a turnstile's changes."""
 
     def __init__(self, server: RedisTarget, channel_of: Callable[[Turnstile], bytes]) -> None:
         self._server = server
-        # Given a lock, `channel_of` returns the pub/sub channel that announces changes to its holders and waiters.
         self._channel_of = channel_of
         self._start()
 
@@ -103,8 +92,7 @@ class RedisLink(RedisLinkBase):
         self._pool = self._new_pool()
         self._subscriber: RedisSubscriber | None = None
         self._subscriber_lock = threading.Lock()
-        # This is set when the Redis server stops being the primary, so that the pub/sub connection is moved to the new
-        # primary along with the other connections.
+        # The server is no longer the primary, so the subscriber must reconnect too.
         self._has_left_server = False
         self._closed = False
 
@@ -112,8 +100,6 @@ class RedisLink(RedisLinkBase):
         return ConnectionPool(MAX_CONNECTIONS, self._connect, f"Redis at {self._server.where}")
 
     def _connect(self, timeout_s: float) -> RedisConnection:
-        """Open a connection to the Redis server for requests."""
-        # After a failover, the separate Pub/Sub connection must also move to the new primary.
         connection = self._open_connection(timeout_s)
         if self._has_left_server:
             self._has_left_server = False
@@ -134,8 +120,7 @@ class RedisLink(RedisLinkBase):
             return request.parse(self._run(body(), timeout_s))
         pool = self._pool
         try:
-            # Fast path: the pool nearly always has a recently used connection, which can be taken
-            # without calling `pool.take`.
+            # This is quicker than `pool.take`, and the pool nearly always has a recently used connection.
             connection = pool.idle.pop()
             if monotonic() - connection.idle_since >= connection_pool.IDLE_S:
                 pool.idle.append(connection)
@@ -175,8 +160,10 @@ class RedisLink(RedisLinkBase):
         return operations.results
 
     def exchange(self, bodies: Sequence[Any], timeout_s: float, *, waits: bool = True) -> list[Any]:
-        """Send several requests at once. Return a reply or an exception for each request."""
-        # If all pooled connections are in use, wait until one is free, or with `waits=False` open another one.
+        """Send several commands at once. Return a reply or an exception for each.
+
+        If all pooled connections are in use, wait for one, or with ``waits=False`` open another.
+        """
         if not bodies:
             return []
         try:
@@ -207,8 +194,6 @@ class RedisLink(RedisLinkBase):
             return self._results(requests, self.exchange([one.body for one in requests], left_s))
 
         return run(operation, exchange)
-
-    # The following methods subscribe to notifications about locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._subscriber is not None:
@@ -249,12 +234,8 @@ class RedisLink(RedisLinkBase):
             self._subscriber.remove(self._channel_of(turnstile))
 
     def _wake(self, timeout_s: float) -> None:
-        """Wake this client's Redis pub/sub thread, by publishing an empty message on the private
-        channel that it listens to.
-        """
+        """Wake the subscriber's thread by an empty message to the inbox."""
         self.call(Request("wake", pack("PUBLISH", f"{CHANNELS}{self.inbox}", ""), bool), timeout_s)
-
-    # The following methods close or drop the client's connections.
 
     def close(self) -> None:
         self._closed = True
@@ -268,7 +249,6 @@ class RedisLink(RedisLinkBase):
                 self._subscriber = None
 
     def abandon(self) -> None:
-        """Drop the connections in a forked child process, without closing those of the parent process."""
         for connection in self._pool:
             connection.close()
         if self._subscriber is not None and self._subscriber.connection is not None:

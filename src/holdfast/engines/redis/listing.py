@@ -1,7 +1,4 @@
-"""Listing the locks, semaphores, elections and groups on a Redis server by scanning its keys.
-
-There may be very many, so they are fetched page by page.
-"""
+"""Listing the turnstiles on a Redis server by scanning its keys, page by page."""
 
 from __future__ import annotations
 
@@ -31,9 +28,7 @@ Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
 
 
 class TurnstileListing:
-    """A scanner that lists the lock queues of one namespace on a Redis server or cluster."""
-
-    # Each method is a generator: it yields requests, and is sent their replies.
+    """The operations that list the turnstiles of one namespace."""
 
     def __init__(self, keys: RedisKeys) -> None:
         self._keys = keys
@@ -41,9 +36,7 @@ class TurnstileListing:
         self._pattern = escaped + "*}:h"
 
     def all(self, prefix: str) -> Operation[list[Turnstile]]:
-        """List the locks, semaphores, elections and groups whose address starts with ``prefix``, sorted by address. An
-        address is a kind and a name, as in "lock:invoice".
-        """
+        """List the turnstiles whose address starts with ``prefix``, sorted by address."""
         found: dict[str, Turnstile] = {}
         page = yield from self.page(prefix, "")
         while True:
@@ -53,8 +46,7 @@ class TurnstileListing:
             page = yield from self.page(prefix, page.next)
 
     def page(self, prefix: str, start: str) -> Operation[Page]:
-        """Return one page of the lock queues in Redis that match ``prefix``, beginning at the cursor ``start``."""
-        # `start` is '' for the first page. For a later page, pass the `next` attribute of the previous page.
+        """Return one page. ``start`` is '' or the ``next`` of the previous page."""
         if not self._keys.clustered:
             cursor, found = yield from self._scan(None, start or "0", prefix)
             return Page(found, cursor)
@@ -64,7 +56,7 @@ class TurnstileListing:
         first = host, int(port or 0)
         left = [node for node in primaries if node >= first]
         if not left:
-            # The nodes that remained to be scanned have all left the cluster since the previous page was read.
+            # The remaining nodes have left the cluster since the previous page.
             return Page(())
         node, *later = left
         cursor, found = yield from self._scan(node, cursor if node == first else "0", prefix)
@@ -73,9 +65,7 @@ class TurnstileListing:
         return Page(found, f"{node[0]}:{node[1]} {cursor}")
 
     def _scan(self, node: Address | None, cursor: str, prefix: str) -> Operation[tuple[str, tuple[Listed, ...]]]:
-        """Run one SCAN step on a Redis server to find the lock queues whose names begin with ``prefix``. Return the
-        next cursor (empty at the end) and the queues found.
-        """
+        """Run one SCAN step. Return the next cursor (empty at the end) and the turnstiles found."""
         scan = pack("SCAN", cursor, "MATCH", self._pattern, "COUNT", SCANNED)
         body = scan if node is None else NodeCommand(node, scan)
         ((after, keys),) = _without_errors((yield [Request("list", body, same)]))
@@ -84,9 +74,6 @@ class TurnstileListing:
         return "" if after == b"0" else after.decode(), found
 
     def _count_nonempty(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
-        """Count the holders and waiters of each lock named in ``addresses``. Return the counts, leaving
-        out locks that have neither.
-        """
         if not addresses:
             return ()
         return (yield from adapt_keys(self._keys, lambda: self._count_all(addresses)))
@@ -96,8 +83,7 @@ class TurnstileListing:
         batches = [addresses[start : start + size] for start in range(0, len(addresses), size)]
         requests = [Request("list", self._count_claims(batch), check_layout) for batch in batches]
         counts: list[list[int]] = list(itertools.chain.from_iterable(_without_errors((yield requests))))
-        # Exclusive locks have their own Redis data layout, and need a separate request to count their holders and
-        # waiters. In `counts`, they are the items with a negative capacity.
+        # A negative capacity marks an exclusive lock, whose layout needs another script.
         locks = [i for i, (capacity, *_) in enumerate(counts) if capacity < 0]
         if locks:
             parts = [[addresses[i] for i in locks[start : start + size]] for start in range(0, len(locks), size)]
@@ -122,7 +108,6 @@ class TurnstileListing:
 
 
 def _without_errors(replies: Sequence[Any]) -> Sequence[Any]:
-    """Return the replies, or raise the first exception among them."""
     for reply in replies:
         if isinstance(reply, Exception):
             raise reply

@@ -31,7 +31,7 @@ The long form is used whenever the hash has to store more, for example a waiter.
     c<id>   the record of a holder or waiter
     n<id>   the id of the next waiter behind this one
     p<id>   the id of the previous waiter
-    x<id>   marks a released request: 1 if it was in the queue, else 0, followed by the time when the mark expires
+    x<id>   a tombstone: 1 if it was in the queue, else 0, followed by the time when it expires
 
 A record starts with 16 digits for the time when the lease began or was renewed, and 16 digits for the token. The packed
 TTL, notification channel, owner and payload follow. Times are strings of microseconds since 1970. They all have the
@@ -62,10 +62,7 @@ from .scripts import TOKENS, Script
 LOCK_LAYOUT = f"{LAYOUT}.1"
 
 OTHER = b"L %d" % LAYOUT
-"""The reply with which these Lua scripts say "this lock is stored in the older Redis format".
-
-The client must then repeat its request with the scripts for that format, which are in the module `scripts`.
-"""
+"""The reply "this lock is in the older layout". The client must repeat its request with `scripts`."""
 
 _CONSTANTS = f"local LAYOUT, OTHER, TOMBSTONE_MS = '{LOCK_LAYOUT}', '{OTHER.decode()}', {TOMBSTONE_S * 1000:.0f}"
 
@@ -231,12 +228,8 @@ local function forget()
 end
 """
 
-# This script acquires an exclusive lock, or joins its queue. ARGV[4] selects the mode:
-#   0: join the queue if the lock is taken
-#   1: give up if the lock is taken
-#   2: the same as 0, with a hint that the lock is probably taken, which saves the script an initial HLEN call
-# When the lock is granted, the reply ends in 0 if the client can release it by deleting a single hash field. It ends
-# in -1 if the release needs the script LEAVE_LOCK.
+# ARGV[4] is 0 to wait, 1 for nowait, or 2 to wait with a hint that the lock is probably held, which saves an HLEN. The
+# reply to an admitted claim ends in 0 if deleting one field releases it, and in -1 if that needs LEAVE_LOCK.
 ENTER_LOCK = Script(
     _CONSTANTS,
     _TIME,
@@ -371,10 +364,7 @@ return existed
 """,
 )
 
-# This script renews several exclusive locks. For each lock it takes one key and three arguments:
-#   1. the id of the lock request
-#   2. the TTL in ms
-#   3. the TTL and the client's pub/sub channel, already encoded with MessagePack and ready to be stored
+# Each lock has one key and three arguments: the claim's id, the TTL in ms, and the TTL and channel in MessagePack.
 RENEW_LOCKS = Script(
     _CONSTANTS,
     _TIME,

@@ -1,11 +1,10 @@
-"""Building the Redis requests that acquire, renew and release exclusive locks.
+"""The requests for exclusive locks on Redis.
 
-Exclusive locks can be stored in two formats. The newer, faster one is described in `lock_scripts`. The older one is the
-format that semaphores use. The first version of holdfast can read only the older format. So locks keep that format
-while any client may be running that version.
+Such a lock is in the newer, faster layout of `lock_scripts`, or in the older one of `scripts`. The first version of
+holdfast can read only the older one, so locks keep it while any client may be running that version.
 
-The client cannot know in advance which format a lock has. If it guesses wrong, the Lua script says so, and the client
-repeats the request for the other format. It then tries that format first in later requests.
+If the client guesses the wrong layout, the script says so. The client repeats the request for the other one, and tries
+that first from then on.
 """
 
 from __future__ import annotations
@@ -27,42 +26,23 @@ from .scripts import Script
 _YES, _NO = bulk("1"), bulk("0")
 
 _OWN_NAMES = re.compile("each:|django:migrate:|store:.*:fill:")
-"""Matches the names of the locks that holdfast takes for its own use.
-
-It takes them for batch jobs, for Django migrations, and while computing a missing value for its key-value store.
-"""
+"""Matches the names of holdfast's own locks: for batch jobs, Django migrations, and filling a key of a store."""
 
 STORED_IN_OLDER_FORMAT = lock_scripts.OTHER
-"""The reply with which a Lua script says "this lock is stored in the older Redis format,
-the one that semaphores use".
-"""
 
 LAYOUT_VARIABLE = "HOLDFAST_REDIS_LOCK_LAYOUT"
-"""The name of an environment variable. Setting it to 1 stores locks in the older Redis format, which the first
-version of holdfast can read.
-
-This is not a URL option, because that version would reject a URL with an unknown option.
-"""
+"""Set to 1, this keeps locks in the older layout. It is no URL option, since the first version would reject that."""
 
 MET_OLDER, MET_OLDER_AT_LOCK, EXPECTS_OLDER = bulk("1"), bulk("2"), bulk("3")
-"""Flags for the Lua script that acquires a lock (`scripts.ENTER`). They tell it about old clients, meaning those that
-run the first version of holdfast.
+"""Flags that tell `scripts.ENTER` about clients of the first version of holdfast.
 
-`MET_OLDER`: this client has seen old clients on the server.
-
-`MET_OLDER_AT_LOCK`: it has seen old clients, but wants to return to the faster format for
-exclusive locks once they are gone.
-
-`EXPECTS_OLDER`: the user has configured this client to always expect old clients.
+`MET_OLDER`: this client has seen some. `MET_OLDER_AT_LOCK`: the same, but it wants the newer layout for exclusive locks
+once they are gone. `EXPECTS_OLDER`: it is configured to always expect them.
 """
 
 
 def is_older_expected() -> bool:
-    """Return whether the environment variable HOLDFAST_REDIS_LOCK_LAYOUT is set to 1.
-
-    That setting makes this client store locks in the Redis format of holdfast's first version. Raises `Misuse` for
-    any other non-empty value.
-    """
+    """Return whether HOLDFAST_REDIS_LOCK_LAYOUT is 1. Raises `Misuse` for any other non-empty value."""
     layout = os.environ.get(LAYOUT_VARIABLE, "")
     if layout not in ("", "1"):
         raise Misuse(
@@ -73,18 +53,11 @@ def is_older_expected() -> bool:
 
 
 def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
-    """Return a copy of the Lua script call ``call`` with ``argument`` appended. The argument must already
-    be in the Redis wire format.
-    """
     return ScriptCall(call.script, call.count + 1, call.rest + argument)
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether the lock ``turnstile`` is an application's exclusive lock, and not, for example, a semaphore.
-
-    Only such locks may use the newer, faster storage format in Redis. holdfast's internal locks keep the old format, to
-    stay compatible with its first version.
-    """
+    """Return whether the turnstile may use the newer layout. holdfast's own locks keep the older, for compatibility."""
     return (
         turnstile.kind == "lock"
         and turnstile.capacity == 1
@@ -94,7 +67,7 @@ def is_exclusive(turnstile: Turnstile) -> bool:
 
 
 class LockCall(ScriptCall):
-    """A call of a Lua script that acquires, renews or releases an exclusive lock."""
+    """A call of a script in `lock_scripts`."""
 
     __slots__ = ("requests",)
 
@@ -103,9 +76,7 @@ class LockCall(ScriptCall):
     requests: LockRequests
 
     def other(self) -> ScriptCall:
-        """Return a fallback for this Lua script call, to send if Redis turns out to store the lock in
-        holdfast's older data format.
-        """
+        """Return the same call for the older layout."""
         raise NotImplementedError
 
     def replacement(self) -> ScriptCall:
@@ -114,7 +85,7 @@ class LockCall(ScriptCall):
 
 
 class PlainLockCall(LockCall):
-    """A Lua script call that releases an exclusive lock on Redis, or lists its holder and waiters."""
+    """A call that leaves or looks at an exclusive lock."""
 
     __slots__ = ("_build_other",)
 
@@ -130,8 +101,6 @@ class PlainLockCall(LockCall):
 
 
 class EnterCall(LockCall):
-    """The Redis call that acquires a lock, or joins its queue."""
-
     __slots__ = ("claim", "keys", "nowait", "ready", "turnstile")
 
     def __init__(
@@ -152,13 +121,9 @@ class EnterCall(LockCall):
         return self.requests.enter_old_format(self.turnstile, self.claim, self.nowait)
 
     def parse(self, reply: bytes) -> ClaimStatus:
-        """Parse Redis's reply to a request to acquire an exclusive lock.
-
-        Raises `Misuse` if other clients have configured the same lock to allow several holders.
-        """
+        """Parse the reply. Raises `Misuse` if other clients use the lock with another capacity."""
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
-            # This reply from Redis means that we got the lock and nobody else is waiting. Record that, because the
-            # release can be cheaper when there is no waiter to wake.
+            # The claim is admitted and nobody waits, so its release can be cheaper.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, self.requests.now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
@@ -174,10 +139,7 @@ class EnterCall(LockCall):
 
 
 class ReleaseAlone(FieldRemoval):
-    """The Redis command that releases a lock for which no other client waits."""
-
-    # If other clients are waiting, or the lease has ended, this command is not enough, and the full script for leaving
-    # the queue is sent instead.
+    """The command that releases a lock for which nobody waits. If it removes nothing, the full script is sent."""
 
     __slots__ = ("claim_id", "ready", "requests", "turnstile")
 
@@ -194,11 +156,7 @@ class ReleaseAlone(FieldRemoval):
 
 
 class OlderCall(ScriptCall):
-    """A Lua script call for a lock that Redis stores in holdfast's older data format.
-
-    If the lock turns out to be in the newer format, a fallback call is sent instead. That call
-    is the attribute ``then``.
-    """
+    """A call for the older layout. If the lock is in the newer one, ``then`` is sent instead."""
 
     __slots__ = ("then",)
 
@@ -214,8 +172,6 @@ class OlderCall(ScriptCall):
 
 
 class LockRequests:
-    """Builds the requests to Redis that acquire, renew and release exclusive locks."""
-
     def __init__(
         self,
         keys: RedisKeys,
@@ -228,22 +184,12 @@ class LockRequests:
     ) -> None:
         self.now = now
         self._keys = keys
-        # Old releases of holdfast store locks in a different format in Redis. To share locks with such clients, we
-        # acquire, release and inspect them through these three functions.
         self.enter_old_format, self._leave_old_format, self._look_old_format = enter, leave, look
         self._expects_older = expects_older
         self.has_met_older = self._expects_older
-        """Whether other clients seem to be running the first version of holdfast. If so, this client first tries that
-        version's Redis storage format when it requests a lock.
-        """
+        """Whether other clients seem to run the first version of holdfast. If so, the older layout is tried first."""
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build the Redis request that acquires an exclusive lock, or joins its queue if another client holds it.
-
-        - ``turnstile``: the lock.
-        - ``claim``: the details of this attempt, such as its id and TTL.
-        - ``nowait``: do not join the queue.
-        """
         keys = self._keys.of_lock(turnstile.address)
         about = ("1" if nowait else "2" if keys.queues else "0", *claim[2:])
         if about != keys.last:
@@ -255,29 +201,18 @@ class LockRequests:
         return Request("enter", call, call.parse)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        """Build the Redis request that releases the lock ``turnstile``, or stops waiting for it.
-
-        ``claim_id`` is the id under which the lock was requested. If ``tombstone`` is true, Redis remembers the
-        release, so that a delayed request with that id cannot take the lock.
-        """
         keys = self._keys.of_lock(turnstile.address)
         if keys.alone == claim_id and not tombstone and self.now() < keys.alone_until:
             return Request("leave", ReleaseAlone(self, keys, turnstile, claim_id), parse_bool)
         return Request("leave", self.leave_call(turnstile, claim_id, tombstone), parse_bool)
 
     def leave_call(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> ScriptCall:
-        """Build the Lua script call that releases the exclusive lock ``turnstile``.
-
-        ``claim_id`` is the id under which the lock was requested. If ``tombstone`` is true, Redis remembers the
-        release, so that a delayed request with that id cannot take the lock.
-        """
         keys, id = self._keys.of_lock(turnstile.address), claim_id.encode()
         packed = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, _YES if tombstone else _NO)
         other = partial(self._leave_old_format, turnstile, claim_id, tombstone)
         return self._first(PlainLockCall(lock_scripts.LEAVE_LOCK, 5, packed, self, other))
 
     def renew(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
-        """Return the request that renews the leases of several locks."""
         packed = [bulk(b"%d" % len(batch))]
         packed += [self._keys.pack_lock(turnstile.address) for turnstile, _ in batch]
         for _, claim in batch:
@@ -296,14 +231,7 @@ class LockRequests:
 
 
 def _pack_arguments(way: str, ttl_s: float, inbox: str, owner: str, payload: bytes) -> bytes:
-    """Encode the arguments of the Lua script that acquires an exclusive lock.
-
-    ``way`` is "1" if the client will not wait. It is "2" if the client expects to wait, so the script can skip its
-    shortcut for a free lock. Otherwise it is "0".
-
-    ``inbox`` is the client's address for notifications. ``owner`` is the client's name, and ``payload`` is user
-    data to store with the lock.
-    """
+    """Encode the arguments of `lock_scripts.ENTER_LOCK`. ``way`` is its ARGV[4]."""
     ttl = _milliseconds(ttl_s)
     record = b"".join(map(_pack_raw, (ttl, _channel(inbox), owner.encode(), payload)))
     return bulk(ttl) + bulk(record) + bulk(way)
@@ -318,7 +246,7 @@ def _milliseconds(seconds: float) -> bytes:
 
 
 def _pack_raw(data: bytes) -> bytes:
-    """Encode ``data`` as a MessagePack string, for holdfast's Lua scripts on the Redis server to decode."""
+    """Encode ``data`` as a MessagePack string."""
     size = len(data)
     if size < 32:
         return b"%c%b" % (0xA0 | size, data)

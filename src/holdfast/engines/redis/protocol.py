@@ -1,8 +1,7 @@
-"""The Redis wire protocol: encoding commands, parsing replies, and turning error replies into holdfast's exceptions.
+"""The Redis wire protocol: encoding commands, parsing replies, and turning error replies into exceptions.
 
-redis-py is used only to open connections, which covers TLS, passwords and selecting a database. After that, holdfast
-reads and writes the sockets itself, for speed. Acquiring and releasing a lock takes just two round trips. redis-py
-would spend as much time on them as the server does.
+redis-py only opens the connections, which covers TLS, passwords and the database. Then holdfast uses the sockets
+itself, because redis-py would spend as much time on a request as the server does.
 """
 
 from __future__ import annotations
@@ -18,21 +17,13 @@ from ..common.tls import reason
 from .scripts import Script
 
 MAX_RESENDS = 4
-"""The maximum number of times that a Lua script call is resent.
-
-A call is resent if the Redis server does not have the script cached, or if the lock is stored in another
-format than the client assumed. A quick release by HDEL is also resent, as a script call, if it deleted nothing.
-"""
+"""How often a call is resent at most: for an unknown script, or after its `ScriptCall.refusal`."""
 
 CHANNELS = "holdfast:"
-"""The prefix of holdfast's Pub/Sub channel names. Its Redis keys start with the same prefix."""
+"""The prefix of holdfast's channels and keys."""
 
 MAYBE_REPLACED = frozenset(("LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "READONLY", "UNBLOCKED"))
-"""The Redis error codes which mean that the server refuses writes. It is a replica, is loading its data, cannot save to
-disk, or has lost its replicas.
-
-A failover may have happened, so the client closes its connections and looks up the primary again.
-"""
+"""The error codes of a server that refuses writes. It may have been replaced, so the client reconnects."""
 
 ACL_HELP = (
     f"the Redis user needs ACL permissions for the keys ~{CHANNELS}*, the channels &{CHANNELS}* and the "
@@ -42,8 +33,6 @@ ACL_HELP = (
 
 
 class ErrorReply:
-    """An error reply of a Redis server."""
-
     __slots__ = ("text",)
 
     def __init__(self, text: str) -> None:
@@ -51,7 +40,6 @@ class ErrorReply:
 
     @property
     def code(self) -> str:
-        """The first word of the error message, such as READONLY, which names the kind of error."""
         return error_code(self.text)
 
 
@@ -60,17 +48,13 @@ _CODE_IN_SCRIPT = re.compile(r"^ERR Error running script .*: -([A-Z]+) ")
 
 def error_code(text: str) -> str:
     """Return the word in an error message that names the kind of error, such as READONLY."""
-    # In Redis 6.2 and earlier, an error inside a Lua script is wrapped in another message, so look for
-    # the inner error code first.
+    # Redis 6.2 and earlier wrap an error inside a script in another message.
     in_script = _CODE_IN_SCRIPT.match(text)
     return in_script[1] if in_script else text.partition(" ")[0]
 
 
 class CrossSlot(Unsupported):
     """The CROSSSLOT error of a Redis cluster: a Lua script was called with keys from different hash slots."""
-
-
-# The following code encodes commands in the Redis wire protocol.
 
 
 def bulk(value: str | bytes) -> bytes:
@@ -85,20 +69,15 @@ def pack(*args: str | bytes) -> bytes:
 
 
 class ScriptCall:
-    """A call of a Lua script on a Redis server."""
-
-    # `rest` has the keys and arguments, already encoded, and `count` is the number of encoded items.
+    """A call of a Lua script. ``rest`` has its ``count`` keys and arguments, already encoded."""
 
     __slots__ = ("count", "rest", "script")
 
     ready: bytes | None = None
-    """The complete Redis command as bytes, if a subclass has encoded it in advance for speed. Otherwise None."""
+    """The whole command, if a subclass has encoded it in advance for speed."""
 
     refusal: bytes | int | None = None
-    """The reply that means "the server cannot handle this call", or None if there is no such reply.
-
-    If the server gives that reply, the client sends ``self.replacement()`` instead.
-    """
+    """The reply, if any, after which ``self.replacement()`` is sent instead."""
 
     def __init__(self, script: Script, count: int, rest: bytes) -> None:
         self.script = script
@@ -109,19 +88,14 @@ class ScriptCall:
         raise NotImplementedError
 
     def by_sha(self) -> bytes:
-        """Encode the call as an EVALSHA command, which contains only the hash of the script."""
         return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_sha, self.rest)
 
     def by_text(self) -> bytes:
-        """Encode this Lua script call as a Redis EVAL command, which sends the script's full source code."""
         return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_text, self.rest)
 
 
 class FieldRemoval(ScriptCall):
-    """A Redis command that deletes a field of a hash."""
-
-    # Unlike its base class, this class calls no Lua script. It sends a plain HDEL, whose encoded key and
-    # field name are in `self.rest`.
+    """A plain HDEL in place of a script call. ``rest`` has the key and the field."""
 
     __slots__ = ()
 
@@ -144,7 +118,6 @@ def pack_body(body: ScriptCall | bytes) -> bytes:
 
 
 def is_unknown_script(reply: Any) -> bool:
-    """Return whether a server refused a script call because it does not know the script."""
     return type(reply) is ErrorReply and reply.text.startswith("NOSCRIPT")
 
 
@@ -155,29 +128,20 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
-    """Return the indexes of the Redis requests to send again, for example because the server did
-    not know their Lua scripts.
-
-    If a request has to be rewritten before its retry, update it in ``bodies``.
-    """
+    """Return the indexes of the requests to send again. Refused ones are replaced in ``bodies``."""
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
-            # Retry with the replacement request `other`. This happens, for example, if the request was built for the
-            # old storage format of a lock, but Redis has the new one.
             bodies[i] = other
             again.append(i)
         elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again and again[-1] == i - 1):
-            # A Redis WAIT command applies to the request just before it, so it is resent whenever that request is.
+            # WAIT applies to the request before it, so it is resent with that.
             again.append(i)
     return again
 
 
 def pack_with_sources(bodies: Sequence[Any]) -> bytes:
-    """Encode requests as Redis commands for a server that may not have their Lua scripts cached.
-
-    The first call of each script includes its source. Later calls refer to the script by its hash.
-    """
+    """Encode requests so that the first call of each script includes its source."""
     known: set[int] = set()
     payload: list[bytes] = []
     for body in bodies:
@@ -197,22 +161,21 @@ class ReplyParser:
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
         self._size = 0
-        # This is the minimum size of the next reply in bytes. Parsing waits until that many bytes have arrived.
+        # The least size of the next reply in bytes.
         self._need = 0
         # Incomplete arrays, each with its final length, the outermost first.
         self._open: list[tuple[list[Any], int]] = []
 
     @property
     def is_idle(self) -> bool:
-        """Whether the parser is between replies, with no partly received reply in its buffer."""
+        """Whether no reply is partly received."""
         return not (self._pieces or self._open)
 
     def read_one(self, piece: bytes) -> Any:
-        """Parse ``piece``, data received from Redis, if it consists of exactly one integer or bulk string reply. Return
-        that value, or None for any other data.
+        """Return the value if ``piece`` is exactly one integer or bulk string, and otherwise None.
+
+        This is a fast path, for use only while `is_idle`. After None, pass the same bytes to `feed`.
         """
-        # This is a fast path for the most common replies. If it returns None, the caller must pass the same bytes to
-        # the full parser, `feed`. Do not use it while `feed` is in the middle of a reply.
         if piece[-2:] != b"\r\n":
             return None
         kind = piece[:1]
@@ -222,9 +185,7 @@ class ReplyParser:
         return int(piece[1:-2]) if kind == b":" and piece.count(b"\r\n") == 1 else None
 
     def feed(self, piece: bytes) -> list[Any]:
-        """Parse ``piece``, the next bytes received from the Redis server, and return the replies that it completes. An
-        incomplete reply is kept for the next call.
-        """
+        """Return the replies that ``piece`` completes. An incomplete one is kept for the next call."""
         data = piece
         if self._pieces:
             self._pieces.append(piece)
@@ -281,10 +242,7 @@ class ReplyParser:
 
 
 def _read_strings(data: bytes, at: int, items: list[Any], count: int) -> int:
-    """Parse up to ``count`` bulk strings of a Redis array reply from ``data``, starting at the index ``at``,
-    and append them to ``items``.
-    """
-    # Returns the index in `data` just after the last complete string.
+    """Append up to ``count`` bulk strings, from ``at`` on, to ``items``. Return the index after the last one."""
     find, append, size = data.find, items.append, len(data)
     for _ in range(count):
         end = find(b"\r\n", at)
@@ -304,33 +262,22 @@ def _read_strings(data: bytes, at: int, items: list[Any], count: int) -> int:
 
 
 _SIGNALS = {b"a": (model.ADMITTED,), b"w": (model.WANTED,), b"b": (model.WANTED, model.ADMITTED), b"c": (model.CHECK,)}
-"""Maps the first byte of a Pub/Sub message to the kinds of lock notification that the message carries.
-
-For example, "a" means that the lock was granted. The rest of the message is the id of the lock request.
-"""
+"""The kinds of signal by the first byte of a message. The rest of the message is the claim's id."""
 
 
 def parse_signals(message: bytes, address: str | None) -> Iterable[Signal]:
-    """Parse a Redis pub/sub message into the notifications about locks that it carries."""
-    # There are two kinds of message. If `address` is set, the message only says that the queue of that lock has
-    # changed. Otherwise the message has one letter for the kind of notification, followed by the id of a lock request.
+    """Return the signals in a message. ``address`` is set if it came on the channel of a turnstile."""
     if address:
         return (Signal(model.CHANGED, address),)
     return [Signal(kind, message[1:].decode()) for kind in _SIGNALS.get(message[:1], ())]
 
 
-# The following functions convert Redis error replies to holdfast's exceptions.
-
-
 def reply_or_error(reply: Any) -> Any:
-    """Convert a Redis error reply to an exception, and return it without raising it. Return
-    any other reply unchanged.
-    """
+    """Return the exception for an error reply, and any other reply unchanged."""
     return exception_for(reply.text) if type(reply) is ErrorReply else reply
 
 
 def exception_for(text: str) -> HoldfastError:
-    """Return the exception for an error message of a Redis server."""
     code = error_code(text)
     # Before a login, Redis accepts only small requests, and answers a larger script call with 'unauthenticated'.
     if (
@@ -387,7 +334,6 @@ def exception_for(text: str) -> HoldfastError:
 
 
 def connection_error(error: BaseException, where: str, tried_s: float) -> HoldfastError:
-    """Return the exception for a failed attempt to connect to a Redis server."""
     # valkey-py has its own exception classes with the same names, so compare the names.
     kinds = {kind.__name__ for kind in type(error).__mro__}
     text = reason(error) or type(error).__name__

@@ -1,4 +1,4 @@
-"""Parsing the replies of the Redis Lua scripts into Python objects, such as `ClaimStatus` and `Snapshot`."""
+"""Parsing the replies of the Lua scripts."""
 
 from __future__ import annotations
 
@@ -13,11 +13,7 @@ from ...model import NEVER_S, CellReply, CellSnapshot, ClaimStatus, ClaimView, S
 T = TypeVar("T")
 
 STORED_IN_NEWER_FORMAT = f"L {LAYOUT}.1".encode()
-"""The reply with which a Lua script says "this lock is stored in the newer Redis format, which is
-only for exclusive locks".
-
-The client must then repeat its request with the scripts for that format.
-"""
+"""The reply "this lock is in the newer layout". The client must repeat its request with `lock_scripts`."""
 
 _STATES = {b"%d" % state: state for state in State}
 
@@ -27,17 +23,13 @@ def same(reply: T) -> T:
 
 
 def ignore(reply: Any) -> None:
-    """Discard a Redis reply. Use this function as the reply parser for requests that have no result."""
+    """Parse the reply to a request that has no result."""
 
 
 def check_layout(reply: Any) -> Any:
-    """Return the reply of a Lua script unchanged, unless it reports that the data in Redis have an incompatible format.
-
-    In that case, which means that another release of holdfast wrote them, raise `Misuse`.
-    """
+    """Return the reply, or raise `Misuse` if it says that another release has stored the data in another layout."""
     if type(reply) is bytes and reply[:2] == b"L ":
-        # The reply is "L " plus the version of the storage format, such as "L 1" or "L 1.1". The ".1" only marks an
-        # exclusive lock and is not a different version, so leave it out of the error.
+        # In "L 1.1", the ".1" only marks an exclusive lock, so the error leaves it out.
         raise other_layout("the data stored in Redis", reply[2:].decode().partition(".")[0], LAYOUT)
     return reply
 
@@ -47,11 +39,6 @@ def parse_bool(reply: Any) -> bool:
 
 
 def parse_entered(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
-    """Parse Redis's reply to a request for a lock. The result says, for example, whether the client
-    got the lock or has to wait.
-
-    ``turnstile`` identifies the lock.
-    """
     fields = reply.split(b" ")
     if len(fields) != 4:
         if reply == STORED_IN_NEWER_FORMAT:
@@ -62,11 +49,7 @@ def parse_entered(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
 
 
 def parse_renewed(ids: list[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
-    """Return a function that parses Redis's reply to a request that renews the leases ``ids``. The function returns the
-    status of each lease by its id.
-    """
-    # The reply has four fields per lease. The first is "L" if Redis could not renew that lease, because it is stored in
-    # an unexpected format. `parse` leaves such leases out of its result.
+    """Return the parser for a renewal of the claims ``ids``. It leaves out those that are in another layout."""
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         fields = reply.split(b" ")

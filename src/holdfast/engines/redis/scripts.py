@@ -1,9 +1,6 @@
-"""The Lua scripts that manage the queue of a lock, semaphore, election or group on Redis.
+"""The Lua scripts for turnstiles on Redis. Each operation is one script call, and takes O(log n) time for n claims.
 
-A queue contains the clients that hold the lock and those that wait for it. Each operation is one script call, and takes
-O(log n) time for n clients.
-
-A queue is stored in five keys with the same hash tag. Their names end in these letters:
+A turnstile is stored in five keys with the same hash tag. Their names end in these letters:
 
 * ``h``: a hash. The field ``v`` is the version of the storage format. The field ``s`` is a summary of the queue, such
 as its capacity and its number of holders. Each holder or waiter has a record in the field ``c<id>``.
@@ -15,8 +12,7 @@ tokens in advance, and may store the highest reserved token here.
 
 There are two kinds of key besides these five:
 
-* A tombstone, marked ``x``, records that a lock request was released, and blocks delayed copies of that request. Each
-tombstone is a separate key, so that it can expire on its own.
+* Each tombstone is a separate key, marked ``x``, so that it can expire on its own.
 * One key keeps the last fencing token of the whole namespace for a day. Tokens come from the server's clock, and this
 key keeps them increasing even if that clock is set back. A cluster has one such key per hash slot.
 
@@ -49,11 +45,7 @@ from ...contract import LAYOUT, UNRENEWED_SHARE
 
 
 class Script:
-    """A Lua script for Redis.
-
-    ``by_sha`` is the encoded EVALSHA command for the script, and ``by_text`` is the encoded EVAL command. Callers
-    append the keys and arguments.
-    """
+    """A Lua script. ``by_sha`` and ``by_text`` are its encoded EVALSHA and EVAL, without keys and arguments."""
 
     def __init__(self, *parts: str) -> None:
         lines = "\n".join(part.strip() for part in parts).split("\n")
@@ -325,12 +317,8 @@ local function status(s, id, token, admitted, rank)
 end
 """
 
-# This script adds a client to a lock's queue.
-#
-# The optional ARGV[11] is a compatibility mode, for sharing locks with clients that run an old holdfast release:
-#   1: old clients have been seen; join the queue even if they are gone now
-#   2: like 1, but if they are gone and the queue is empty, tell the caller to use the newer, faster script instead
-#   3: always assume that there are old clients
+# The optional ARGV[11] is one of the flags `locks.MET_OLDER`, `MET_OLDER_AT_LOCK` and `EXPECTS_OLDER`. With the second,
+# an empty turnstile without old clients tells the caller to use the newer layout.
 ENTER = Script(
     _CONSTANTS,
     _COMMON,

@@ -1,12 +1,11 @@
-"""Finding the current Redis primary through Sentinel, and connecting to it.
+"""Finding the Redis primary through Sentinel, and connecting to it.
 
-For each new connection, the client asks the Sentinels one by one which server is the primary. It starts with the
-Sentinels that knew the answer last time. A single Sentinel may have missed a failover, so a majority must name the same
-server. That server must also confirm that it is a primary and has loaded its data.
+For each new connection, the client asks the Sentinels one by one, starting with those that were right last time. One
+may have missed a failover, so a new primary is tried as soon as a majority names it; without a majority, the most often
+named is tried first. The server must confirm that it is a primary and has loaded its data.
 
-A primary can be replaced while it is paused. It then takes some seconds to notice. The client therefore asks a Sentinel
-again before it reuses an idle connection. If no Sentinel answers, the client reuses the connection anyway, because a
-Sentinel outage must not make leases expire.
+A primary that is replaced while it is paused takes some seconds to notice. So the client asks again before it reuses an
+idle connection. If no Sentinel answers, it reuses the connection, because their outage must not make leases expire.
 """
 
 from __future__ import annotations
@@ -32,9 +31,7 @@ from .target import RedisTarget
 T = TypeVar("T")
 
 ROLE_AND_PING = pack("ROLE") + pack("PING")
-"""Two commands that check whether a Redis server is a working primary. ROLE shows whether it is a replica. PING fails
-if it is still loading its data.
-"""
+"""ROLE shows whether a server is a replica, and PING fails while it loads its data."""
 
 
 class ServerQuery(NamedTuple):
@@ -43,21 +40,16 @@ class ServerQuery(NamedTuple):
     server: RedisTarget
     commands: bytes
     size: int
-    """The number of Redis commands encoded in ``commands``."""
+    """The number of commands."""
     share: float
-    """The timeout for this query, as a fraction of the time that is left for finding the Redis primary."""
+    """The timeout, as a fraction of the time that is left for the search."""
 
 
 Answer = tuple[Any, Any]
-"""The result of querying a Redis server over a new connection, as a pair ``(connection, reply)``.
-
-``connection`` is None if connecting failed. ``reply`` is the reply to the first command. If anything failed,
-``reply`` is the error instead.
-"""
+"""The connection (None if connecting failed), and the first reply or the error."""
 
 
 def first_reply(replies: Sequence[Any]) -> Any:
-    """Return the first error in ``replies`` if there is one, and otherwise the first reply."""
     return next((one for one in replies if isinstance(one, (ErrorReply, Exception))), replies[0])
 
 
@@ -66,16 +58,14 @@ class PrimarySearch:
 
     def __init__(self, addresses: SentinelAddresses) -> None:
         self._addresses = addresses
-        # This list is reordered after each search, so that Sentinels that named the right primary are asked first.
+        # Those that named the right primary in the last search come first.
         self._sentinels = list(addresses.sentinels)
         self._primary = ""
         self.answered = False
         """Whether any Sentinel answered in the last search."""
 
     def operation(self, known: str = "") -> Generator[ServerQuery, Answer, Any]:
-        """Ask the Redis Sentinels which server is the primary, and return a connection to that server."""
-        # `known` is the primary's last known address. This generator does no I/O itself: it yields the commands to send
-        # to servers, and receives their answers.
+        """Yield queries until the primary is found, and return a connection to it. ``known`` is its last address."""
         addresses = self._addresses
         command = pack("SENTINEL", "GET-MASTER-ADDR-BY-NAME", addresses.service)
         errors: list[str] = []
@@ -84,7 +74,7 @@ class PrimarySearch:
         self.answered = False
         sentinels = self._sentinels
         named: dict[str, list[RedisTarget]] = {}
-        """Maps a server's address to the Sentinels which say that this server is the primary."""
+        """By address, the Sentinels that name it as the primary."""
         tried: set[str] = set()
         for number, sentinel in enumerate(sentinels):
             reply = yield from self._ask(sentinel, command, 1 / (len(sentinels) - number + 1))
@@ -98,7 +88,6 @@ class PrimarySearch:
                 continue
             where = f"{reply[0].decode()}:{int(reply[1])}"
             named.setdefault(where, []).append(sentinel)
-            # One Sentinel may have missed a failover, so more than half must agree on a new primary server.
             if where not in tried and (where == known or len(named[where]) > len(sentinels) // 2):
                 tried.add(where)
                 if connection := (yield from self._check(where, named[where], errors)):
@@ -121,11 +110,7 @@ class PrimarySearch:
     def _check(
         self, where: str, witnesses: Sequence[RedisTarget], errors: list[str]
     ) -> Generator[ServerQuery, Answer, Any]:
-        """Connect to the Redis server at ``where``, which the Sentinels ``witnesses`` have named as the primary. Return
-        the connection if the server confirms that role.
-
-        Otherwise append the reason to ``errors``, and return None.
-        """
+        """Return a connection to ``where`` if it is a primary. Otherwise append to ``errors``, and return None."""
         host, _, port = where.rpartition(":")
         connection, role = yield ServerQuery(self._addresses.primary.at(host, int(port)), ROLE_AND_PING, 2, 0.6)
         role = reply_or_error(role)
@@ -141,10 +126,7 @@ class PrimarySearch:
         return None
 
     def doubt(self) -> None:
-        """Rotate the list of Sentinels, so that the next search for the Redis primary asks a different Sentinel first.
-
-        Call this when the server that the last search found may no longer be the primary.
-        """
+        """Ask another Sentinel first next time, because the server found last may no longer be the primary."""
         self._sentinels = [*self._sentinels[1:], self._sentinels[0]]
 
     def moved_to(self, where: str) -> bool:
@@ -153,11 +135,6 @@ class PrimarySearch:
         return before not in ("", where)
 
     def _ask(self, sentinel: RedisTarget, command: bytes, share: float) -> Generator[ServerQuery, Answer, Any]:
-        """Send ``command`` to a Redis Sentinel. Return the reply, or an exception object on failure.
-
-        The search for the primary has an overall deadline. ``share`` is the fraction of the time left
-        that this command may use.
-        """
         connection, reply = yield ServerQuery(sentinel, command, 1, share)
         if isinstance(reply, Misuse) and (without_password := without_login(sentinel, reply)):
             connection, reply = yield ServerQuery(without_password, command, 1, share)
@@ -170,11 +147,10 @@ class PrimarySearch:
 
 
 def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
-    """Return a copy of a Sentinel's connection options without the user name and password, to try again after the
-    Sentinel rejected them with the error ``refusal``.
+    """Return the Sentinel's options without a login if ``refusal`` rejects the password, and otherwise None.
+
+    Many Sentinels have no password although the primary has one.
     """
-    # Many Sentinels have no password although the primary server has one. So if a Sentinel rejects the password, try
-    # again without logging in. For any other error, return None.
     if "without any password" not in str(refusal) and "WRONGPASS" not in str(refusal):
         return None
     options = {name: value for name, value in sentinel.options.items() if name not in ("username", "password")}
@@ -182,8 +158,7 @@ def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
 
 
 def connect_to_primary(search: PrimarySearch, timeout_s: float, known: str = "") -> RedisConnection:
-    """Ask the Redis Sentinels in ``search`` for the current primary server, and return a new connection to it."""
-    # `known` is the address of the current primary server, if it is known.
+    """Return a new connection to the primary. ``known`` is its last address."""
     until = monotonic() + timeout_s
 
     def ask(query: ServerQuery) -> Answer:
@@ -203,7 +178,7 @@ def connect_to_primary(search: PrimarySearch, timeout_s: float, known: str = "")
 
 
 class SentinelLink(RedisLink):
-    """The connections of one client to the primary server of a Sentinel service, shared by all threads."""
+    """The link to the primary of a Sentinel service, for threads."""
 
     def __init__(self, addresses: SentinelAddresses, channel_of: Callable[[Turnstile], bytes]) -> None:
         self._search = PrimarySearch(addresses)
@@ -218,10 +193,7 @@ class SentinelLink(RedisLink):
         super()._leave_server()
 
     def _refresh(self, idle: RedisConnection, timeout_s: float) -> RedisConnection:
-        """Return a new connection to the current Redis primary, to use in place of ``idle``.
-
-        A failover may have happened while that connection was unused. If no Sentinel answers, return ``idle`` itself.
-        """
+        """Return a new connection, since a failover may have happened, or ``idle`` if no Sentinel answers."""
         try:
             return self._open_connection(timeout_s / 2, idle.where)
         except Unavailable:
@@ -240,9 +212,7 @@ class SentinelLink(RedisLink):
 
 
 class AsyncSentinelLink(AsyncRedisLink):
-    """An asyncio client's connections to a Redis primary that is found through Sentinel. All tasks of
-    the event loop share them.
-    """
+    """The link to the primary of a Sentinel service, for an event loop."""
 
     def __init__(self, addresses: SentinelAddresses, channel_of: Callable[[Turnstile], bytes]) -> None:
         self._addresses = addresses
@@ -268,10 +238,7 @@ class AsyncSentinelLink(AsyncRedisLink):
         return await super()._exchange(bodies, timeout_s)
 
     async def _refresh(self, timeout_s: float) -> None:
-        """If the connection to the Redis primary has been idle for a while, ask the Sentinels for the primary again and
-        reconnect, since a failover may have happened meanwhile.
-        """
-        # If no Sentinel can be reached to say which server is the primary, the idle connection stays in use.
+        """Replace an idle connection, since a failover may have happened, unless no Sentinel answers."""
         idle = self._connection
         if idle is None or idle.closed or not idle.is_idle(IDLE_S):
             return

@@ -1,9 +1,7 @@
-"""Receiving Pub/Sub notifications from a Redis server.
+"""Receiving signals from a Redis server in a thread.
 
-A background thread subscribes to the channels, and reconnects when the connection is lost.
-
-In a Redis 7 cluster, changes to a lock's queue are published within one shard only (SPUBLISH). A subscriber with
-``sharded=True`` connects to the node that serves the channel's hash slot. It reconnects if that slot moves.
+In a Redis 7 cluster, a turnstile's changes are published within one shard (SPUBLISH). A subscriber with
+``sharded=True`` connects to the node of the channel's hash slot, and reconnects if that slot moves.
 """
 
 from __future__ import annotations
@@ -26,12 +24,10 @@ from .protocol import ErrorReply, ReplyParser, pack, parse_signals, reply_or_err
 log = get_logger("holdfast.redis")
 
 CONNECT_S = 5.0
-"""The timeout, in seconds, for reopening a lost Pub/Sub connection to Redis."""
+"""The timeout for reopening a lost connection."""
 
 PING_S = 5.0
-"""After this many seconds without a message, the subscriber sends a PING. It waits the same time for an answer, and
-then closes the connection.
-"""
+"""After this long without data, a PING is sent. After as long again, the connection is closed."""
 
 REMEMBERED_SIGNALS = 1024
 
@@ -43,10 +39,9 @@ class RedisSubscriber:
         self,
         open_connection: Callable[[float], RedisConnection],
         where: str,
-        # The Redis channels to listen on. Each is mapped to the lock or group that it reports on, such as
-        # "lock:invoice". The client's private channel is mapped to ''.
+        # By channel, the address of its turnstile, or '' for the inbox.
         channels: dict[bytes, str],
-        # Publishes a message that wakes the background thread, so that it subscribes to newly added channels.
+        # Wakes the thread to subscribe to new channels. Only it may, since threads must not share a TLS connection.
         wake: Callable[[float], None],
         deliver: Deliver,
         # Called after each reconnect, because messages may have been missed.
@@ -58,8 +53,6 @@ class RedisSubscriber:
         self.connection: RedisConnection | None = None
         self._open_connection = open_connection
         self._where = where
-        # Only the background thread may send SUBSCRIBE, because two threads must not share a TLS connection. Other
-        # threads call `wake` to ask it to do so.
         self._wake = wake
         self._prefix = b"S" if sharded else b""
         self._replies = ReplyParser()
@@ -177,12 +170,7 @@ class RedisSubscriber:
         self.connection.sock.sendall(payload)
 
     def add(self, channel: bytes, address: str, timeout_s: float) -> None:
-        """Subscribe to the Redis pub/sub ``channel`` that announces changes to a lock or a similar shared object.
-
-        ``address`` identifies the object, for example "lock:invoice".
-
-        Raises `Unavailable` if the server does not confirm the subscription within ``timeout_s`` seconds.
-        """
+        """Subscribe to a turnstile's channel. Raises `Unavailable` if the server does not confirm that in time."""
         until = monotonic() + timeout_s
         with self._changed:
             self._channels[channel] = address
@@ -192,18 +180,15 @@ class RedisSubscriber:
                 raise Unavailable(f"Redis at {self._where} did not confirm the subscription to changes of {address}")
 
     def remove(self, channel: bytes) -> None:
-        """Mark a Redis channel as no longer needed. The background thread unsubscribes from it within a few seconds."""
+        """Let the thread unsubscribe from a channel, within a few seconds."""
         with self._changed:
             self._channels.pop(channel, None)
 
     def reconnect(self) -> None:
-        """Force a reconnect to Redis by shutting down the pub/sub socket. The thread that reads it
-        then opens a new connection.
-        """
+        """Shut the socket down, so that the thread opens a new connection."""
         if self.connection is not None:
             with contextlib.suppress(OSError):
-                # Call `socket.socket.shutdown` directly, because `SSLSocket.shutdown` would also discard the TLS state
-                # that the reading thread is still using.
+                # `SSLSocket.shutdown` would also discard the TLS state that the reading thread still uses.
                 socket.socket.shutdown(self.connection.sock, socket.SHUT_RDWR)
 
     def close(self) -> None:
@@ -213,7 +198,7 @@ class RedisSubscriber:
 
 
 class Deduplicator:
-    """Drops duplicate notifications about locks, as several nodes of a Redis cluster may send them."""
+    """A filter for the duplicate signals that several nodes of a cluster may send."""
 
     def __init__(self, deliver: Deliver) -> None:
         self._deliver = deliver
@@ -230,13 +215,10 @@ class Deduplicator:
 
 
 def trial_publish(prefix: bytes, channels: dict[bytes, str]) -> bytes:
-    """Encode a Redis command that publishes an empty message on the first of ``channels``, to test whether the Redis
-    user has permission to publish.
+    """Encode an empty PUBLISH (SPUBLISH with the ``prefix`` S) that tests the user's permission.
 
-    ``prefix`` is put before the command's name: ``S`` gives the sharded form, SPUBLISH.
+    Send it before subscribing, because a subscribed connection cannot publish.
     """
-    # This empty message only tests the permission to publish. The caller must send it before subscribing, because a
-    # subscribed Redis connection cannot publish.
     return pack(prefix + b"PUBLISH", next(iter(channels)), "")
 
 
@@ -250,11 +232,7 @@ def prefix_after_trial(prefix: bytes, reply: Any) -> bytes:
 
 
 def reply_or_moved(reply: Any) -> Any:
-    """Convert a Redis error reply to an exception object, and return that without raising it. Return
-    any other reply unchanged.
-
-    A cluster's MOVED error becomes `Unavailable`.
-    """
+    """Do the same as `reply_or_error`, but return `Unavailable` for MOVED."""
     if type(reply) is ErrorReply and reply.text.startswith("MOVED"):
         return Unavailable(
             "the hash slot moved to another node of the Redis cluster while subscribing to notifications "

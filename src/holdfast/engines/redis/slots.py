@@ -1,7 +1,6 @@
-"""Tracking which node of a Redis cluster serves each hash slot, and routing requests to the right node.
+"""Routing requests to the nodes of a Redis cluster by hash slot.
 
-`route` and `load_slots` are generators that do no I/O themselves. They yield batches of requests, and the caller sends
-the replies back in. The synchronous client and the asyncio client can therefore share them.
+`route` and `load_slots` do no I/O: they yield batches of requests, and receive the replies.
 """
 
 from __future__ import annotations
@@ -19,16 +18,10 @@ from .protocol import MAYBE_REPLACED, ErrorReply, ScriptCall, WaitCommand, follo
 
 SLOTS = 1 << 14
 MAX_ATTEMPTS = 5
-"""The maximum number of attempts for a request that the Redis cluster keeps redirecting. After that, the caller gets
-`Unavailable` and may try again.
-"""
+"""How often a redirected request is tried before the caller gets `Unavailable`."""
 
 MAX_INCOMPLETE = 3
-"""How many incomplete answers to CLUSTER SLOTS a client collects before it stops asking further nodes.
-
-An answer is incomplete if some hash slots are assigned to no node. The client then uses the answer
-that covers the most slots.
-"""
+"""After this many answers to CLUSTER SLOTS that leave slots without a node, no further node is asked."""
 
 CLUSTER_SLOTS = pack("CLUSTER", "SLOTS")
 ASKING = pack("ASKING")
@@ -41,9 +34,7 @@ class NodeBatch(NamedTuple):
     bodies: Sequence[Any]
     share: float = 1.0
     reconnects: bool = False
-    """Whether to reconnect to the node before sending these requests. After a failover, its host name may
-    resolve to a different server.
-    """
+    """Whether to reconnect first. After a failover, the node's name may lead to another server."""
 
 
 class NodeCommand(NamedTuple):
@@ -54,19 +45,15 @@ class NodeCommand(NamedTuple):
 
 
 PRIMARIES = object()
-"""A sentinel object that is passed in place of a Redis command. It asks the routing code to return the addresses of
-all primaries of the cluster.
-"""
+"""A body that asks `route` for the addresses of all primaries."""
 
 
 def slot_of(body: ScriptCall) -> int:
-    """Return the hash slot of the Redis keys in a script call."""
     start = body.rest.index(b"{") + 1
     return crc_hqx(body.rest[start : body.rest.index(b"}", start)], 0) % SLOTS
 
 
 def slot_of_channel(channel: bytes) -> int:
-    """Return the hash slot of a Redis channel. The slot determines which cluster node serves the channel."""
     return crc_hqx(channel[channel.index(b"{") + 1 : channel.index(b"}")], 0) % SLOTS
 
 
@@ -90,8 +77,6 @@ class SlotMap:
         self._owners: dict[int, Address] = {}
         self._nodes: tuple[Address, ...] = ()
         self._doubtful: set[Address] = set()
-        # `_left` holds the cluster nodes whose current connection we have abandoned. The next request to
-        # such a node opens a new one.
         self._left: set[Address] = set()
 
     @property
@@ -99,22 +84,18 @@ class SlotMap:
         return sorted(set(self._owners.values()))
 
     def known_nodes(self) -> list[Address]:
-        """Return the addresses of all known nodes of the Redis cluster."""
-        # The list is in the order in which to try the nodes: those discovered from the cluster (shuffled), then the
-        # configured seed nodes, and last any that have failed.
+        """Return the nodes in the order to try: discovered ones at random, then seeds, and last failed ones."""
         nodes = list(self._nodes)
         chance.shuffle(nodes)
         return sorted(dict.fromkeys([*nodes, *self._cluster.seeds]), key=self._doubtful.__contains__)
 
     def doubt(self, node: Address) -> None:
-        """Record that a request to this cluster node failed, and mark the map of hash slots as
-        stale so that it is reloaded.
-        """
+        """Record that a request to the node failed, so that the map is reloaded."""
         self._doubtful.add(node)
         self.stale = True
 
     def leave(self, node: Address) -> None:
-        """Stop using the current connection to this cluster node: the next request to the node opens a new one."""
+        """Make the next request to the node open a new connection."""
         self._left.add(node)
 
     def batch(self, node: Address, bodies: Sequence[Any], share: float = 1.0) -> NodeBatch:
@@ -131,19 +112,15 @@ class SlotMap:
             raise Unavailable(f"no node of {self._cluster.where} serves hash slot {slot}") from None
 
     def any_node(self) -> Address:
-        """Return the address of a random primary server of the Redis cluster."""
         return chance.choice(self.primaries or self.known_nodes())
 
     def move(self, slot: int, address: str, sender: Address) -> None:
-        """Record that a hash slot has moved to another node of the Redis cluster."""
         owner = self._owners[slot] = self.parse_address(address, sender)
         if owner == sender:
-            # The node has redirected us to its own address, which means that several servers share that address. Drop
-            # the connections to it, because a new connection may reach the right server.
+            # Several servers share this address, and a new connection may reach the right one.
             self.leave(owner)
 
     def parse_address(self, address: str, sender: Address) -> Address:
-        """Parse an address ``host:port`` that a cluster node has reported."""
         host, _, port = address.rpartition(":")
         return self._remap((sender[0] if host in ("", "?") else host, int(port)))
 
@@ -151,9 +128,7 @@ class SlotMap:
         return self._cluster.remap(node) if self._cluster.remap else node
 
     def load(self, reply: Any, sender: Address) -> None:
-        """Update this map of hash slots to Redis cluster nodes from a ``reply`` to CLUSTER SLOTS. ``sender`` is the
-        address of the node that replied; its host is used where the reply names none.
-        """
+        """Take over a reply to CLUSTER SLOTS. The host of ``sender`` is used where it names none."""
         owners: dict[int, Address] = {}
         nodes: dict[Address, None] = {}
         for first, last, *replicas in reply:
@@ -169,9 +144,10 @@ class SlotMap:
 
 
 def load_slots(slots: SlotMap) -> Generator[list[NodeBatch], list[list[Any]], None]:
-    """Ask the nodes of a Redis cluster which node keeps which hash slots."""
-    # The first reply that covers all hash slots is used; if there is none, the one that covers the most slots. Raises
-    # `Misuse` if a node is not part of a cluster or refuses CLUSTER SLOTS, and `Unavailable` if no node replies.
+    """Load the first answer to CLUSTER SLOTS that covers all slots, or else the one that covers most.
+
+    Raises `Misuse` if a node is not part of a cluster or refuses the command, and `Unavailable` if no node replies.
+    """
     errors: list[str] = []
     incomplete: list[tuple[int, Any, Address]] = []
     for node in slots.known_nodes():
@@ -200,11 +176,7 @@ def load_slots(slots: SlotMap) -> Generator[list[NodeBatch], list[list[Any]], No
 
 
 def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], list[list[Any]], list[Any]]:
-    """Send each request to the cluster node that keeps its key, and follow redirections.
-
-    Returns a reply or an exception for each request. This is a generator: it yields batches of requests, and is sent
-    the replies.
-    """
+    """Send each request to the node of its key, and follow redirections. Return a reply or an exception for each."""
     bodies = list(bodies)
     replies: list[Any] = [None] * len(bodies)
     ask_at: dict[int, Address] = {}  # maps a request to the node that an ASK redirection names
@@ -228,13 +200,9 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                 reply = replies[i] = answer[position]
                 if type(bodies[i]) is WaitCommand:
                     if pending and pending[-1] == i - 1:
-                        # Redis's WAIT command waits for the preceding command to be replicated. That command is being
-                        # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # Redis refused the request, for example because it assumed the wrong storage format for a
-                    # lock. Retry with its replacement, `other`. The connection normally does this itself, but not
-                    # after a cluster's ASK redirect.
+                    # The link sends a refused call's replacement itself, but not after an ASK redirection.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:
@@ -292,11 +260,6 @@ def _group_by_node(
 
 
 def _explain(body: Any, reply: Any) -> Any:
-    """Replace a Redis cluster's routing error with an `Unavailable` error that explains it. Return any
-    other ``reply`` unchanged.
-
-    ``body`` is the request that got the reply.
-    """
     if type(reply) is ErrorReply and reply.text.partition(" ")[0] in ("MOVED", "ASK"):
         return Unavailable(
             f"the cluster keeps moving the hash slot of the requested lock or value ({reply.text}); try again "

@@ -26,23 +26,15 @@ class RedisTarget:
     where: str
     """The server's address, as messages show it."""
     identity: str
-    """A string that identifies the Redis server and database. Two objects with the same string are certain to use the
-    same database. It contains no password.
-    """
+    """The server and database, without a password. Equal identities are certain to mean the same database."""
     client: Any = field(repr=False)
-    """The user's own redis-py client, if any.
-
-    This reference keeps the client's connection pool from being garbage-collected. With Sentinel, that pool is needed
-    to look up the server's address.
-    """
+    """The user's redis-py client, if any. This keeps its pool alive, which Sentinel needs to look up the address."""
 
     def at(self, host: str, port: int) -> RedisTarget:
-        """Return a copy of these connection options that points to the server at ``host`` and ``port``."""
         return replace(self, options={**self.options, "host": host, "port": port}, where=f"{host}:{port}")
 
     @property
     def encrypted(self) -> bool:
-        """Whether connections use TLS."""
         return uses_tls(self.connection_class)
 
     @property
@@ -77,12 +69,11 @@ _UNVERIFIED = (None, "none", ssl.CERT_NONE)
 
 
 def uses_tls(connection_class: Any) -> bool:
-    """Return whether this connection class of redis-py uses TLS."""
     return any(kind.__name__ == "SSLConnection" for kind in connection_class.__mro__)
 
 
 def target_of(client: Any) -> tuple[bool, RedisTarget]:
-    """Inspect a redis-py client, and return a pair: whether the client is asynchronous, and its connection options."""
+    """Return whether a redis-py client is asynchronous, and its connection options."""
     pool = getattr(client, "connection_pool", None)
     if pool is None:
         raise Unsupported(
@@ -140,11 +131,7 @@ def _refuse_misread(url: str) -> None:
 
 
 def database_of(path: str, option: int | str | None, form: str) -> int:
-    """Return the database number that a Redis URL specifies, or 0 if it specifies none.
-
-    The number can be in the URL's ``path``, or in its query parameter "db", whose value is ``option``. ``form`` is an
-    example of a valid URL, to show in error messages.
-    """
+    """Return the database number from a URL's ``path`` or its ``option`` db, or 0. ``form`` is a URL for errors."""
     numbers: set[int] = set()
     for text in (path or None, option):
         if text is not None:
@@ -182,7 +169,7 @@ def _target(pool: Any, client: Any) -> RedisTarget:
     options = {name: value for name, value in pool.connection_kwargs.items() if name not in _IGNORED_OPTIONS}
     options["protocol"] = 2
     if uses_tls(pool.connection_class):
-        # Turn on TLS hostname verification, because redis-py before version 6 leaves it off by default.
+        # redis-py before version 6 does not verify the host name by default.
         options.setdefault("ssl_check_hostname", options.get("ssl_cert_reqs", "required") not in _UNVERIFIED)
     service = getattr(pool, "service_name", None)
     host, port = options.get("host", "localhost"), options.get("port", 6379)

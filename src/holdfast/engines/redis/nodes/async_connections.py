@@ -34,14 +34,15 @@ class AsyncNodeConnection(Generic[K]):
         self._packer = RequestPacker(list(group.script_suffix(identity)))
         self._now = now
         self._owed = 0  # the number of requests sent on this connection that have not been answered yet
-        # The time at which the connection last went from idle to awaiting a reply. It is used to measure how long
-        # the server has been silent.
+        # When the connection last went from idle to awaiting a reply.
         self._sent_at = 0.0
         self._seen = (0.0, 0)
 
     def send(self, request: Any, on_reply: Callable[[Any], None], is_awaited: Callable[[], bool] | None = None) -> None:
-        """Send a request, and call ``on_reply`` with the reply or an exception."""
-        # `is_awaited` returns whether the caller still waits for the reply.
+        """Send a request, and call ``on_reply`` with the reply or an exception.
+
+        ``is_awaited`` returns whether the caller still waits for the reply.
+        """
         if self._owed == 0:
             self._sent_at = self._now()
         elif self.silent_s() > SILENT_S:
@@ -73,7 +74,6 @@ class AsyncNodeConnection(Generic[K]):
             if not is_unknown_script(reply):
                 self._group.error_reply(self._node, self.generation, reply.text)
             elif (is_awaited is not None and is_awaited()) or self._group.must_run(request):
-                # The server does not know the Lua script, so send the request again with the script's source.
                 self._send(self._packer.pack(request, with_text=True), request, on_reply, is_awaited)
                 return
             else:
@@ -101,7 +101,6 @@ class AsyncNodeConnections(Generic[K]):
         self._refusal: HoldfastError | None = None
 
     def get(self, node: K) -> AsyncNodeConnection[K] | None:
-        """Return the open connection to a server, or None if there is none."""
         found = self._open.get(node)
         if found is None:
             return None
@@ -112,8 +111,7 @@ class AsyncNodeConnections(Generic[K]):
         return found
 
     def connect(self, node: K, timeout_s: float) -> asyncio.Task[HoldfastError | None]:
-        """Start a task that connects to a server, or return the one that is already running."""
-        # The task's result is None, or the exception if connecting failed.
+        """Return the task that connects to a node, started if need be. Its result is None or the exception."""
         task = self.connecting.get(node)
         if task is None:
             task = self.connecting[node] = asyncio.create_task(self._connect(node, timeout_s), name="holdfast-connect")
@@ -157,17 +155,12 @@ class AsyncNodeConnections(Generic[K]):
         await asyncio.wait(self.connecting.values(), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
     def raise_refusal(self) -> None:
-        """Raise an exception if a background task found a configuration error while connecting to a Redis server. Each
-        such error is raised only once.
-
-        For example, two of the configured addresses may lead to the same server.
-        """
+        """Raise, once, a configuration error that connecting found, such as two addresses of the same server."""
         refusal, self._refusal = self._refusal, None
         if refusal is not None:
             raise refusal
 
     async def close(self) -> None:
-        """Close all connections, and stop opening new ones."""
         connecting = list(self.connecting.values())
         for task in connecting:
             task.cancel()
@@ -178,7 +171,6 @@ class AsyncNodeConnections(Generic[K]):
             await opened.connection.lost
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         for opened in self._open.values():
             if not opened.connection.closed:
                 opened.connection.abandon()

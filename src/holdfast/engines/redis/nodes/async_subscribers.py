@@ -1,7 +1,4 @@
-"""Receiving Pub/Sub messages from several Redis servers with asyncio.
-
-Each server gets its own connection, and a background task that monitors that connection.
-"""
+"""Receiving Pub/Sub messages from several Redis servers with asyncio."""
 
 from __future__ import annotations
 
@@ -26,7 +23,6 @@ class AsyncNodeSubscribers(Generic[K]):
         self._connections: dict[K, SharedRedisConnection] = {}
 
     def start(self) -> None:
-        """Make sure that each Redis server has an asyncio task that receives its pub/sub messages."""
         for node in list(self._targets):
             if node not in self._tasks:
                 self._tasks[node] = asyncio.create_task(self._run(node), name="holdfast-signals")
@@ -86,7 +82,6 @@ class AsyncNodeSubscribers(Generic[K]):
             await connection.lost
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         for connection in self._connections.values():
             if not connection.closed:
                 connection.abandon()

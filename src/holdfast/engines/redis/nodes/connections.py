@@ -27,9 +27,7 @@ from .group import LOST, NOT_CONNECTED, PROGRESS, K, NodeGroup
 from .handshake import greeting, identify
 
 SILENT_S = 3.0
-"""The read timeout, in seconds. A connection is closed if a request is unanswered and the Redis server has
-sent nothing for this long.
-"""
+"""A connection is closed if a reply is due and the server has sent nothing for this long."""
 
 
 class RequestPacker:
@@ -43,7 +41,6 @@ class RequestPacker:
         self._forgotten: set[int] = set()
 
     def pack(self, request: Any, *, with_text: bool = False) -> bytes:
-        """Encode a request for a Redis server as bytes."""
         if type(request) is not ScriptCall:
             return request  # type: ignore[no-any-return]
         script = request.script
@@ -71,21 +68,16 @@ class NodeConnection(RedisConnection, Generic[K]):
             self.close()
             raise
         self.sock.settimeout(0)
-        # The time from which the server's silence is measured. It is reset when data arrives. It is also reset when an
-        # idle connection sends a request, because no reply was due until then.
+        # When data last arrived, or the idle connection sent a request. Silence is measured from then.
         self.received_at = 0.0
-        # The requests that await a reply, oldest first, as (request, index in its batch, number of the batch).
+        # (request, index in its batch, round), oldest first.
         self.unanswered: deque[tuple[Any, int, int]] = deque()
         self.unsent = memoryview(b"")
         self._group, self._node = group, node
         self._packer = RequestPacker(list(group.script_suffix(self.identity)))
 
     def send(self, requests: Sequence[Any], round: int) -> None:
-        """Send a batch of requests without waiting for the replies. Call `receive` to collect them.
-
-        ``round`` is the caller's number for the batch, and tells its replies apart from those of earlier batches.
-        Raises OSError if the connection is lost.
-        """
+        """Send the batch of ``round`` without waiting for replies. Raises OSError if the connection is lost."""
         now = monotonic()
         if not self.unanswered:
             self.received_at = now
@@ -110,14 +102,9 @@ class NodeConnection(RedisConnection, Generic[K]):
                 raise
 
     def receive(self, round: int, wait_s: float = 0.0) -> list[tuple[K, int, Any]]:
-        """Read the replies that this Redis server has sent, waiting up to ``wait_s`` seconds for data.
+        """Return the replies of ``round`` as ``(node, index in the batch, reply)``, waiting up to ``wait_s`` for data.
 
-        Requests are sent in numbered batches, and ``round`` is the number of the current batch. Late replies to
-        earlier batches are dropped.
-
-        Return a list of ``(server, index, reply)``. ``server`` identifies this server, so that the caller can
-        merge the lists of several connections. ``index`` is the position of the request in its batch. Raises
-        `OSError` if the connection is lost.
+        Replies of earlier rounds go to `NodeGroup.late_reply`. Raises OSError if the connection is lost.
         """
         replies: list[tuple[K, int, Any]] = []
         if wait_s > 0:
@@ -155,12 +142,7 @@ class NodeConnection(RedisConnection, Generic[K]):
     def _resend_if_script_unknown(
         self, request: Any, index: int, request_round: int, round: int, reply: ErrorReply
     ) -> bool:
-        """Resend the Lua script call ``request`` with its source code, if Redis's ``reply`` is a NOSCRIPT error.
-        Return whether it was resent.
-
-        ``index`` and ``request_round`` say where the request belongs: its position in a batch, and that batch's number.
-        ``round`` is the number of the current batch.
-        """
+        """Return whether the request was resent with its script's source. Other errors go to the group."""
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)
             return False
@@ -199,10 +181,7 @@ class NodeConnections(Generic[K]):
         self._arrivals: ThreadQueue[tuple[K, NodeConnection[K] | HoldfastError]] = ThreadQueue()
         self._lock = threading.Lock()
 
-    # The following methods open connections in background threads.
-
     def connect(self, node: K, timeout_s: float) -> None:
-        """Start to connect to a Redis server in the background."""
         if node not in self.connecting:
             self.connecting.add(node)
             threading.Thread(target=self._connect, args=(node, timeout_s), name="holdfast-connect", daemon=True).start()
@@ -223,16 +202,12 @@ class NodeConnections(Generic[K]):
             outcome.close()
 
     def close_outdated(self) -> None:
-        """Close each connection that was opened before its server last failed or changed its address, since the
-        server may have been replaced.
-        """
+        """Close the connections of earlier generations, since their servers may have been replaced."""
         for node in [node for node, one in self.open.items() if one.generation != self._generations[node]]:
             self._close(node)
 
     def wait_connected(self, timeout_s: float) -> dict[K, HoldfastError | None]:
-        """Wait until at least one attempt to connect to a server has succeeded or failed."""
-        # The result has an entry for each server whose connection attempt has ended: None if it is
-        # connected, or else the exception.
+        """Wait until an attempt to connect has ended. Return, for each that has, None or the exception."""
         ended: dict[K, HoldfastError | None] = {}
         while self.connecting:
             try:
@@ -258,11 +233,7 @@ class NodeConnections(Generic[K]):
         return outcome
 
     def send(self, node: K, requests: Sequence[Any]) -> HoldfastError | None:
-        """Send requests to a server without waiting for their replies.
-
-        Return None on success. If the Redis server is not connected or the connection breaks, return an error
-        instead of raising it.
-        """
+        """Send requests without waiting. Return None, or the error if the connection is missing or breaks."""
         connection = self.open.get(node)
         if connection is None:
             return NOT_CONNECTED
@@ -278,14 +249,10 @@ class NodeConnections(Generic[K]):
         return None
 
     def receive(self, wait_s: float, only: K | None = None) -> list[tuple[K, int, Any]]:
-        """Wait up to ``wait_s`` seconds for replies from the Redis servers. If ``only`` is given,
-        wait for just that server.
+        """Wait up to ``wait_s`` for replies from all nodes, or from ``only``.
 
-        Return a list of ``(server, index, reply)``. ``index`` is the request's position in the batch
-        that was sent to that server.
-
-        ``index`` can also be one of two special values. `LOST` means that the connection was lost. `PROGRESS` means
-        that data was transferred, but no reply is complete yet.
+        Return a list of ``(node, index, reply)``. ``index`` is the request's position in its batch, `LOST` or
+        `PROGRESS`.
         """
         if self._is_writing:
             self._is_writing = self._watch_writers()
@@ -329,17 +296,13 @@ class NodeConnections(Generic[K]):
         return any_unsent
 
     def end_round(self) -> None:
-        """Stop waiting for the current batch of requests to the Redis servers. Late replies to
-        that batch will be ignored.
-        """
+        """Stop waiting for the replies to the current batch."""
         self._round += 1
 
     def silent_s(self, node: K) -> float:
         """Return for how many seconds a server has sent nothing although a reply is due."""
         connection = self.open.get(node)
         return 0.0 if connection is None else connection.silent_s()
-
-    # The following methods close connections, either on purpose or after an error.
 
     def _close(self, node: K) -> NodeConnection[K]:
         connection = self.open.pop(node)
@@ -357,10 +320,7 @@ class NodeConnections(Generic[K]):
         return unknown
 
     def is_fresh(self) -> bool:
-        """Return whether this set of Redis connections can be reused after lying idle in a pool.
-
-        It always can: broken connections are closed here, and reopened when they are needed.
-        """
+        """Return True, for the pool: broken connections are closed here, and reopened when they are needed."""
         self.receive(0.0)
         return True
 
@@ -369,7 +329,6 @@ class NodeConnections(Generic[K]):
         self._selector = selectors.SelectSelector()  # it has no descriptor, and is only to be closed
 
     def close(self) -> None:
-        """Close all connections, and stop opening new ones."""
         with self._lock:
             self.closed = True
         while True:
@@ -384,6 +343,5 @@ class NodeConnections(Generic[K]):
         self._selector.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         for connection in self.open.values():
             connection.close()

@@ -1,8 +1,4 @@
-"""The handshake on a new connection to one of several independent Redis servers.
-
-It checks that the server is suitable for majority-based locks or for the replicated key-value store. It also finds out
-whether the server would lose data in a restart.
-"""
+"""The handshake with a Redis node: whether it suits a quorum or a store, and whether a restart loses its data."""
 
 from __future__ import annotations
 
@@ -20,20 +16,13 @@ SYNCED = {b"appendonly": b"yes", b"appendfsync": b"always", b"no-appendfsync-on-
 
 
 def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
-    """Return the handshake for a new Redis connection, as a pair: the encoded commands, and how many there are.
-
-    The commands read the server's info and persistence settings. They also load the Lua scripts
-    listed in ``group.preloaded``.
-    """
+    """Return the encoded commands of the handshake, which also load ``group.preloaded``, and their count."""
     loads = [pack("SCRIPT", "LOAD", script.source) for script in group.preloaded]
     return b"".join((pack("INFO"), pack("CONFIG", "GET", "*append*"), *loads)), 2 + len(loads)
 
 
 def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
-    """Check that the Redis server at ``where`` is usable, given its ``replies`` to INFO and CONFIG GET. Return a
-    `ServerIdentity` that describes it.
-
-    ``kind`` is "quorum" or "store". Error messages use that word for the whole set of servers.
+    """Return the identity of a server from its replies to the greeting. ``kind`` is `NodeGroup.kind`.
 
     Raises `Unavailable` if the server did not reply, is a replica, or is still loading its data. Raises `Misuse` or
     `Unsupported` if its version or configuration is unsuitable.
@@ -65,8 +54,7 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
         )
     if fields.get(b"loading", b"0") != b"0":
         raise Unavailable(f"the server at {where} has just started and is still loading its data")
-    # If the Redis user may not run CONFIG GET, the persistence settings are unknown. Assume then that the server
-    # loses its data in a restart.
+    # If CONFIG GET is forbidden, assume that a restart loses data.
     settings: dict[Any, Any] = (
         {} if isinstance(config, Exception) else dict(zip(config[::2], config[1::2], strict=True))
     )
