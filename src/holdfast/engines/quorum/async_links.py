@@ -49,9 +49,7 @@ class _AsyncioTasks:
 
 
 class AsyncQuorumLink:
-    """One client's connections to the Redis servers of a quorum, shared by all tasks of an event loop."""
-
-    # The Redis servers are independent of each other, and a majority of them must agree to grant a lock.
+    """The link to a quorum for an event loop."""
 
     lifeline = None
 
@@ -71,8 +69,6 @@ class AsyncQuorumLink:
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         return await self._calls.call_many(requests, timeout_s)
-
-    # The following methods subscribe to the servers' notifications about locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._calls.closed:
@@ -94,7 +90,6 @@ class AsyncQuorumLink:
         await self._connections.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         self._connections.abandon()
         self._subscribers.abandon()
         self._start()

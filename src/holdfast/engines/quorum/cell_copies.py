@@ -1,7 +1,4 @@
-"""The copies that the nodes of a quorum keep of a cell: which is the newest, and how it gets to other nodes.
-
-The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
-"""
+"""The copies that the nodes of a quorum keep of a cell: which is the newest, and how it gets to other nodes."""
 
 from __future__ import annotations
 

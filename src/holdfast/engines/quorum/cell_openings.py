@@ -7,8 +7,6 @@ earlier writers. Then it stamps the newest of their copies with its own token an
 raised fence alone is therefore no reason to tell an earlier writer that it is shut out: the opening may never finish.
 That writer is refused only once a majority has the stamp of a later opening. If need be, it finishes that opening
 itself. It may do so only if the opener cannot have chosen another copy, since both write under the same stamp.
-
-The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
 """
 
 from __future__ import annotations

@@ -1,15 +1,11 @@
-"""Reading a value that is replicated on several independent Redis servers. Such a value is called a cell.
+"""Reading a cell on a quorum.
 
-If a majority of the servers has the same content, that content is the last successful write, and is returned. A
-minority may have newer content, from a write that was never confirmed.
-
-If no majority agrees, the reader first copies the newest content to more servers, until a majority has it. No later
-read can then return older content. This is the write-back of Attiya, Bar-Noy and Dolev.
+Content that a majority has is the last successful write. A minority may have newer content, from a write that was never
+confirmed. If no majority agrees, the reader first copies the newest content to a majority, so that no later read
+returns older content. This is the write-back of Attiya, Bar-Noy and Dolev.
 
 The token of a snapshot is that of the content's stamp. A fence that is merely raised does not show, since its opening
 has not taken effect yet (see `cell_openings`).
-
-The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
 """
 
 from __future__ import annotations
@@ -64,7 +60,6 @@ def read(cell: QuorumCell, wanted: Sequence[str] | None, with_value: bool = True
 
 
 def _agreed(cell: QuorumCell, copies: Copies) -> CellCopy | None:
-    """Return the copy that a majority of the nodes has, or None if there is none."""
     counts = Counter(copy.stamp for copy in copies.values())
     return next((copy for copy in copies.values() if counts[copy.stamp] >= majority(cell.size)), None)
 

@@ -1,29 +1,15 @@
-"""The Lua scripts that read and write a replicated value on one Redis server of a quorum.
+"""The Lua scripts for a cell on one node of a quorum.
 
-Such a value is called a cell, and can have extra key-value entries. Only the holder of a lock may write it. The holder
-must first register as the writer, which locks out all earlier writers.
+A cell is two hashes. One has the entries. The other has the value, the fence and the stamp.
 
-Each cell is stored in two Redis hashes. One has the entries. The other has the value and two groups of fields.
+The fence says who may write: ``turnstile``, ``token``, ``claim``, and ``opening``, which rises each time that the
+holder opens the cell. Nodes can disagree on it, for example if a client crashes while it opens the cell.
 
-The first group says who may write:
+The stamp says which write produced the content: ``at`` and ``in`` are its token and opening, and ``version`` is its
+version. ``by`` keeps the writer's token and claim when a later holder raises the fence.
 
-    token     the writer's fencing token
-    claim     the id of the writer's lock request
-    opening   how many times the writer has registered
-
-Servers can disagree on these fields. For example, a client may crash after it has registered on only one server.
-
-The second group says which write produced the current content:
-
-    at        the value of `token` when the content was written
-    in        the value of `opening` when the content was written
-    version   the version number of the content
-    by        the token and the claim of its writer, kept when a later holder registers
-
-A write is accepted only if both groups match what the writer expects. A server that has missed a write therefore
-refuses further ones, until it gets a copy of the newest content.
-
-In the code, registering is called "opening", the first group is the "fence", and the second is the "stamp".
+A put is accepted only if both match what the writer expects. So a node that has missed a write refuses further ones,
+until it gets a copy of the newest content.
 """
 
 from __future__ import annotations
@@ -105,16 +91,10 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# Only a lock's holder may write a stored value, and it must first register as the writer. In the Lua scripts below,
-# arguments 1-4 identify that registration:
-#   1. the name of the lock
-#   2. the writer's fencing token
-#   3. the id of its lock request
-#   4. the registration number, which goes up each time the same holder registers again
+# Where a script takes a fence, that is its arguments 1-4: turnstile, token, claim and opening.
 
-# This script registers the caller as the only client that may write a value, by storing its fencing token. It describes
-# the copy, followed by the value. The outcome is 1 for success, 0 if the token is outdated, and 2 if a different lock
-# protects the value.
+# The reply describes the copy, followed by the value. The outcome is 1 if the fence was raised, 0 if it is outdated,
+# and 2 if the cell belongs to another turnstile.
 RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return describe(2) end
 if not same then
@@ -124,12 +104,9 @@ end
 return describe(1, value())
 """)
 
-# This script tags a stored value with a new lock holder's fencing token, so that unfinished writes by earlier holders
-# count as older. It returns 1 on success, and 0 if this server's copy is not the expected one. The arguments are:
-#   1-4. the new holder's lock name, fencing token, lock request id and registration number
-#   5-6. the token and registration number of the client that wrote the expected copy
-#   7-8. the version number and write id of the expected copy
-#   9. the new version number
+# This stamps the copy for a new opening, so that unfinished writes of earlier holders count as older. It returns 1, or
+# 0 if the copy is not the expected one. The arguments are the fence, the expected copy's token, opening, version and
+# op, and the new version.
 COMMIT = _script(r"""
 if not same then return 0 end
 if at == ARGV[2] and within == ARGV[4] and not dropped then return 1 end
@@ -139,18 +116,14 @@ call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# This script describes the copy, and changes nothing.
 DESCRIBE = _script("return describe(1)")
 
-# This script returns the whole copy, for another server. `CellContent.of` parses the reply.
+# `CellContent.of` parses the reply.
 DUMP = _script("return describe(1, value(), applied or '', call('HGETALL', entries))")
 
-# This script overwrites a replicated record on a Redis server that has missed a write. It returns 1 on success.
-# A server that has lost the cell has also forgotten which writers it must refuse. It takes the copy only from a writer
-# that has registered there since, and has thus seen the loss. The arguments are:
-#   1-4. the writer's lock name (`turnstile`), fencing token, lock request id and registration number
-#   5. the version number
-#   6 and up. the record's data
+# This overwrites the copy of a node that has missed a write, and returns 1 on success. A node that has lost the cell
+# has also forgotten its fence. It takes the copy only from a writer that has raised the fence there since, and has thus
+# seen the loss. The arguments are the fence, the version and the content.
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
 if not same and not (stands and newer()) then return 0 end
@@ -158,12 +131,8 @@ if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]
 return copy(ARGV[2], ARGV[4], 5)
 """)
 
-# This script does read repair on a Redis server's outdated copy of a value, and returns 1 on success. It refuses if a
-# newer writer has taken over, since that writer may be working from different data. The arguments are:
-#   1-4. the lock name, fencing token, lock request id and registration number of the value's registered writer
-#   5-6. the token and registration number of the client that wrote the data
-#   7. the data's version number
-#   8 and up. the data
+# This is the read repair of an outdated copy, and returns 1 on success. It refuses behind a later fence, whose holder
+# may have read other content. The arguments are the fence, the content's token, opening and version, and the content.
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])
@@ -179,17 +148,10 @@ if not stands or later(at, within) or (token and later(token, opening)) then ret
 return copy(ARGV[5], ARGV[6], 7)
 """)
 
-# This script writes a stored value, and updates the dictionary that is stored with it. The arguments are:
-#   1-4. the writer's identity
-#   5. the expected version
-#   6. a unique id, so that a retry is not applied twice
-#   7-8. whether to replace the value, and the new value
-#   9 and up. the updates to the dictionary
-#
-# After a write, the reply is {1, version, a success flag for each update}. Otherwise it describes the copy, with one of
-# these outcomes:
-#   0: another writer has taken over, or the cell was dropped
-#   3: this server has missed an earlier write, or has lost the cell
+# The arguments are the fence, the expected version, the op's id, whether to replace the value, the value, and the
+# changes. After a write, the reply is {1, version, a digit for each change}. Otherwise it describes the copy, with the
+# outcome 0 (another writer has taken over, or the cell was dropped) or 3 (this node has missed a write, or lost the
+# cell).
 PUT = _script(r"""
 if not same then
   local is_gone = dropped and not written_before(ARGV[2], ARGV[4])
@@ -220,10 +182,8 @@ call('HSET', meta, 'op', ARGV[6], 'applied', applied)
 return {1, tostring(version), applied}
 """)
 
-# This script reads a lock-protected record, which consists of a value and a dictionary. The arguments are:
-#   1. '1' to read the value
-#   2. 'all' to read the whole dictionary, or 'keys' followed by the keys to read
-# The reply describes the copy, followed by the value and the dictionary.
+# ARGV[1] is '1' to include the value. ARGV[2] is 'all', or 'keys' followed by the keys of the entries to read. The
+# reply describes the copy, followed by the value and the entries.
 READ = _script(r"""
 local reply = {}
 if ARGV[2] == 'all' then
@@ -240,10 +200,9 @@ end
 return describe(1, ARGV[1] == '1' and value(), reply)
 """)
 
-# This script deletes a replicated value on one Redis server, and returns 1. It leaves a tombstone for a day. Otherwise
-# read repair could restore the value from a server that missed the deletion. The arguments are:
-#   1-3. the token, registration number and version of the newest copy. The tombstone must be newer than that, also on a
-#        server that has missed writes.
+# This leaves a tombstone for a day, lest read repair restore the cell from a node that missed the drop. The arguments
+# are the token, opening and version of the newest copy, which the tombstone must outrank even on a node that has missed
+# writes.
 DROP = _script(r"""
 local same_opening = at == ARGV[1] and within == ARGV[2]
 if written_before(ARGV[1], ARGV[2]) or (same_opening and tonumber(version) < tonumber(ARGV[3])) then
@@ -255,8 +214,8 @@ call('PEXPIRE', meta, 86400000)
 return 1
 """)
 
-# This script gives a tombstone the lowest stamp, `cell_tombstones.LOWERED`, and returns 1. It returns 0 if the copy is
-# not the one that the caller saw. The arguments are that copy's token, registration number and version.
+# This gives a tombstone the stamp `cell_tombstones.LOWERED`, and returns 1, or 0 if the copy is not the one that the
+# caller saw. The arguments are that copy's token, opening and version.
 LOWER = _script(r"""
 if at ~= ARGV[1] or within ~= ARGV[2] or version ~= ARGV[3] then return 0 end
 if dropped then call('HSET', meta, 'at', 0, 'in', 1) end

@@ -1,9 +1,7 @@
 """Writing and deleting a cell on a quorum.
 
-A write succeeds once a majority of the nodes has stored it. Any two majorities share a node, so the next client to open
-the cell always sees that write. Nodes that missed a write get a copy of the whole cell.
-
-The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
+A write succeeds once a majority of the nodes has stored it. Any two majorities share a node, so the next opening always
+sees that write. Nodes that missed a write get a copy of the whole cell.
 """
 
 from __future__ import annotations

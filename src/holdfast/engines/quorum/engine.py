@@ -52,16 +52,10 @@ RENEW_BATCH = 100
 """How many leases one request renews at most."""
 
 MOST_TOKENS = 1 << 16
-"""The maximum number of leases whose fencing tokens a client remembers.
-
-If most Redis servers lose a lease, the client needs the remembered token to recreate the lease there.
-"""
+"""How many leases' tokens a client remembers. It needs one to recreate a lease on nodes that have lost it."""
 
 SHARDS = 1 << 14
-"""The maximum number of counters that a Redis server keeps for generating fencing tokens.
-
-Several locks may share a counter. That is harmless: a lock's tokens then have gaps, but they still increase.
-"""
+"""How many token counters a node keeps at most. Locks that share one have gaps in their tokens, which is harmless."""
 
 _SIX = bulk("6")
 _YES, _NO = bulk("1"), bulk("0")
@@ -69,20 +63,20 @@ _TOMBSTONE_MS = bulk(b"%d" % (TOMBSTONE_S * 1000))
 
 
 class QuorumOperation(Generic[T]):
-    """An operation on several Redis servers, of which a majority must agree."""
+    """The body of a request: ``start`` returns its operation.
+
+    Operations with the same non-empty ``claim_id`` run one at a time, because one could undo the other.
+    """
 
     __slots__ = ("claim_id", "start")
 
     def __init__(self, start: Callable[[QuorumNodes], Operation[T]], claim_id: str = "") -> None:
-        # `start` is a generator function. Its generator yields the requests to send to the Redis servers.
         self.start = start
-        # `claim_id` identifies one attempt to get a lock, or is empty. Operations with the same id, such as acquiring
-        # and releasing, run one at a time. Otherwise one could undo the other.
         self.claim_id = claim_id
 
 
 class QuorumEngine:
-    """Locks and stored values on several independent Redis or Valkey servers, of which a majority must agree.
+    """Locks and cells on several independent Redis or Valkey servers, of which a majority must agree.
 
     ``url`` is ``redis+quorum://user:password@h1:p1,h2:p2,h3:p3/0`` (``rediss+quorum://`` for TLS), with any options
     that redis-py reads from a URL. Raises `Misuse` if it is not valid, and warns if the number of hosts is even.
@@ -97,7 +91,7 @@ class QuorumEngine:
         self.identity = f"quorum:{','.join(sorted(target.identity for target in self.targets))}#{namespace}"
         self._namespace = namespace
         self._attempts = itertools.count(1)
-        self._waiting: set[str] = set()  # the ids of this client's lock requests that are still waiting
+        self._waiting: set[str] = set()  # the ids of this client's claims that are still waiting
         self._tokens: OrderedDict[str, int] = OrderedDict()  # by the id of each admitted claim
 
     def blocking_link(self) -> BlockingLink:
@@ -105,8 +99,6 @@ class QuorumEngine:
 
     def async_link(self) -> AsyncLink:
         return AsyncQuorumLink(targets_at(self._url, asynchronous=True))
-
-    # The following methods build the requests that acquire, renew, release and inspect locks.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda nodes: run_on_majority("ping", nodes.size, READMISSION.state))
@@ -192,8 +184,6 @@ class QuorumEngine:
         body = ScriptCall(scripts.LOOK, 6, bulk("5") + NODE_KEYS + self._base_keys(turnstile))
         return _request("look", lambda nodes: listing.look(nodes.size, turnstile, body))
 
-    # The following methods build the requests for cells (values that only a lock's holder may write).
-
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         choice = cell_openings.ChosenCopy()
         return _request("open", lambda nodes: cell_openings.open_cell(self._cell(nodes, cell), fence, choice))
@@ -209,8 +199,6 @@ class QuorumEngine:
 
     def drop(self, cell: str) -> Request[bool]:
         return _request("drop", lambda nodes: cells.drop(self._cell(nodes, cell)))
-
-    # The following helpers build the parts of a request, such as its Redis keys.
 
     def _attempt(self, turnstile: Turnstile, claim: Claim, number: int, waits: bool) -> _ClaimAttempt:
         return _ClaimAttempt(self._keys(turnstile, claim.id), claim, self._shard(turnstile), number, waits)
@@ -232,8 +220,7 @@ class QuorumEngine:
     def _shard(self, turnstile: Turnstile) -> bytes:
         return bulk(b"%d" % (zlib.crc32(f"{self._namespace}:{turnstile.address}".encode()) % SHARDS))
 
-    # Methods whose annotations use the built-in `list` must be defined above this line, because the method `list` below
-    # shadows it in the class body.
+    # Below this line, `list` in an annotation would mean the method.
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         space = f"{CHANNELS}quorum:{listing.quote(self._namespace)}:"
@@ -245,7 +232,7 @@ class QuorumEngine:
 
 
 class _ClaimAttempt:
-    """A builder of the Lua script calls for one attempt to acquire a lock on a quorum of Redis servers."""
+    """The script calls for one attempt of a claim."""
 
     def __init__(self, keys: bytes, claim: Claim, shard: bytes, number: int, waits: bool) -> None:
         self._rest = b"".join((

@@ -1,8 +1,4 @@
-"""Collecting the settings and statistics of a Redis quorum's servers, for the command `holdfast doctor`.
-
-Each server gets the same checks as a standalone Redis. The report also says whether the server currently counts towards
-the majority that grants a lock. After losing its data, a server is excluded for a while.
-"""
+"""The facts about a quorum for `holdfast doctor`: those of each Redis server, and whether its vote counts."""
 
 from __future__ import annotations
 
@@ -20,8 +16,7 @@ from .nodes import NODE_KEYS
 
 NEEDS = (*needed_commands(CHANNEL), ("INFO",), ("CONFIG", "GET", "*append*"))
 
-# A harmless Lua script call for measuring a Redis server's response time. Its last argument is deliberately invalid, so
-# the script returns at once and does nothing.
+# A call for measuring latency. Its last argument is invalid on purpose, so that the script returns at once.
 CALL = ScriptCall(
     scripts.SCAN, 7, bulk("2") + NODE_KEYS + b"".join(map(bulk, ("0", "", "0", "holdfast doctor")))
 ).by_sha()

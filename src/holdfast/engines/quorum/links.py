@@ -23,23 +23,18 @@ from .signals import QuorumSubscribers
 T = TypeVar("T")
 
 MAX_CONNECTIONS = 16
-"""The maximum number of pooled connections from one process to each Redis server. Lease
-renewals may exceed this limit.
-"""
+"""How many connections to each node a link pools. Renewals may exceed the limit."""
 
 
 class OneAtATime:
-    """A guard that lets only one thread at a time send requests for the same attempt to acquire a lock."""
+    """A guard that lets only one thread at a time send requests for a claim."""
 
     def __init__(self) -> None:
         self._running: set[str] = set()
         self._changed = threading.Condition()
 
     def enter(self, claim_id: str, timeout_s: float) -> bool:
-        """Wait until no other thread is working on the lock request ``claim_id``, then reserve it for this thread.
-
-        Return False if it is still in use after ``timeout_s`` seconds.
-        """
+        """Reserve the claim for this thread. Return False if it is still in use after ``timeout_s``."""
         with self._changed:
             if not self._changed.wait_for(lambda: claim_id not in self._running, timeout_s):
                 return False
@@ -53,9 +48,7 @@ class OneAtATime:
 
 
 class QuorumLink:
-    """One client's connections to the Redis servers of a quorum, shared by all threads of a process."""
-
-    # The quorum is a set of independent Redis servers, a majority of which must agree to grant a lock.
+    """The link to a quorum for threads."""
 
     lifeline = None
 
@@ -112,10 +105,7 @@ class QuorumLink:
         return outcome
 
     def _connect(self, connections: NodeConnections[int], until: float) -> None:
-        """Connect to all Redis servers of the quorum that are not connected.
-
-        Wait for a majority, and briefly for the others.
-        """
+        """Connect to the nodes that are not connected. Wait for a majority, and briefly for the others."""
         nodes = self._nodes
         connections.close_outdated()
         connections.wait_connected(0.0)
@@ -131,9 +121,7 @@ class QuorumLink:
                 return
 
     def _exchange(self, connections: NodeConnections[int], round: QuorumRound, until: float) -> list[Any]:
-        """Send the requests of ``round`` to their Redis servers in parallel, and wait until enough have replied or the
-        deadline ``until`` has passed. Return each server's reply, or None for one that has not replied.
-        """
+        """Send the requests of a round. Return each node's reply, or None if it has not come in time."""
         nodes = self._nodes
         received = RoundReplies(nodes, round, monotonic, until)
         for node, body in round.bodies.items():
@@ -146,8 +134,6 @@ class QuorumLink:
                     received.add(node, reply)
         connections.end_round()
         return received.replies
-
-    # The following methods subscribe to notifications about locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._pool.closed:
@@ -168,7 +154,6 @@ class QuorumLink:
         self._subscribers.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         for connections in self._pool:
             connections.abandon()
         self._subscribers.abandon()

@@ -1,8 +1,4 @@
-"""Listing the locks that are kept on several independent Redis servers, with their holders and waiters.
-
-Only what a majority of the servers reports is listed. The functions here do no I/O. They are generators that yield
-requests, as the module `rounds` describes.
-"""
+"""Listing the locks of a quorum and their claims. Only what a majority of the nodes reports is listed."""
 
 from __future__ import annotations
 
@@ -39,7 +35,7 @@ def quote(text: str) -> str:
 
 
 def unquote(text: str) -> str:
-    """Decode a name taken from a Redis key, by undoing the percent-encoding of ``:`` and ``%``."""
+    """Undo `quote`."""
     return text.replace("%3A", ":").replace("%25", "%")
 
 
@@ -48,10 +44,7 @@ def _is_complete(replies: Replies) -> bool:
 
 
 def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
-    """Ask all ``size`` Redis servers who holds a lock and who waits for it. Return what a majority reports.
-
-    ``turnstile`` is the lock, and ``body`` is the encoded query to send.
-    """
+    """Send ``body`` to all nodes, and return the claims that a majority reports."""
 
     def enough(replies: Replies) -> bool:
         if count_answers(replies) < majority(size):
@@ -77,10 +70,6 @@ def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
 
 
 def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
-    """Merge several Redis servers' reports about the same lock holder or waiter into one `ClaimView`.
-
-    ``rows`` has one report per server.
-    """
     number = Counter(int(row[1]) for row in rows).most_common(1)[0][0]
     age_s, left_s = (max(float(row[at]) for row in rows) / 1000 for at in (5, 6))
     id, _, admitted, owner, payload = rows[0][:5]
@@ -90,12 +79,9 @@ def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
 def list_all(
     size: int, space: str, prefix: str, keys_of: Callable[[Turnstile], bytes]
 ) -> Operation[Sequence[Turnstile]]:
-    """Return the locks that are in use, sorted by name. Names have the form "lock:invoice".
+    """Return the locks in use whose address starts with ``prefix``, sorted by it.
 
-    - ``size`` is the number of Redis servers.
-    - ``space`` selects the namespace to search. All Redis keys in that namespace start with it.
-    - ``prefix`` is a filter: only locks whose names start with it are returned.
-    - ``keys_of`` is a function that returns the encoded Redis keys of a lock.
+    ``space`` is the prefix of the namespace's keys, and ``keys_of`` returns a lock's encoded keys.
     """
     names = yield from _names(size, space, prefix)
     found = yield from _status(size, names, keys_of)
@@ -105,13 +91,9 @@ def list_all(
 def list_page(
     nodes: QuorumNodes, space: str, prefix: str, start: str, keys_of: Callable[[Turnstile], bytes]
 ) -> Operation[Page]:
-    """List the locks that are in use and whose names start with ``prefix``. Return one page of that list,
-    beginning at the cursor ``start``.
-    """
-    # `nodes.listed` caches the names of all locks from one page to the next. Keep the list in a local variable, because
-    # a concurrent listing may replace the cache while this function runs.
+    """Return one page of what `list_all` returns. ``start`` is '' or the ``next`` of the previous page."""
+    # `nodes.listed` caches all names from page to page, and a concurrent listing may replace it.
     names = nodes.listed
-    # `start` is '' for the first page. For a later page, it is the `next` attribute of the previous page.
     if not start or not names:
         names = yield from _names(nodes.size, space, "")
     some, next_start = names_after(names, start, PAGE)
@@ -150,11 +132,6 @@ def _names(size: int, space: str, prefix: str) -> Operation[list[str]]:
 
 
 def _status(size: int, names: Sequence[str], keys_of: Callable[[Turnstile], bytes]) -> Operation[list[Listed]]:
-    """Return the locks in ``names`` that are in use, each with its number of holders and waiters.
-
-    ``size`` is the number of Redis servers, of which a majority must agree. ``keys_of`` returns the
-    encoded Redis keys of a lock.
-    """
     found: list[Listed] = []
     for name in names:
         kind, _, rest = name.partition(":")

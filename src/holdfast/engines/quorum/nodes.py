@@ -29,15 +29,10 @@ GRACE_S = 0.25
 """How long a call waits for more connections once a majority of the nodes is connected."""
 
 FIRST_GRACE_S = 2.0
-"""How many seconds a client's first request waits for the remaining Redis servers, once a majority is connected.
-
-The wait gives a wrong address or password time to show up as an error.
-"""
+"""The same for a client's first request. It gives a wrong address or password time to show up as an error."""
 
 READMIT_EVERY_S = 0.3
-"""The minimum time, in seconds, between a client's attempts to bring Redis servers back into the quorum after
-they have lost their data.
-"""
+"""The least time between a client's attempts to readmit nodes."""
 
 NOT_ASKED = Unavailable("this Redis server was skipped: the request was meant only for other servers")
 
@@ -48,24 +43,16 @@ STILL_RUNNING = (
 
 _TWO = bulk("2")
 NODE_KEYS = bulk(f"{CHANNELS}quorum:node") + bulk(f"{CHANNELS}quorum:numbers")
-"""The values of KEYS[1] and KEYS[2] for the Lua scripts that run on each Redis server of a quorum. They are already
-encoded in the Redis protocol.
-
-The first key holds the server's status, such as whether it may vote. The second holds the counters for fencing tokens.
-"""
+"""The encoded KEYS[1] and KEYS[2] of all scripts: the node's state, and its token counters."""
 
 MUST_RUN = (scripts.UNDO, scripts.LEAVE)
-"""The Lua scripts that must run even if the caller has stopped waiting for the reply. They release a lock, and a late
-release is better than none.
-"""
+"""The scripts that must run even if nobody waits for the reply: a late release is better than none."""
 
 
 def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
-    """Parse the URL of several Redis servers of which a majority must agree:
-    ``redis+quorum://user:password@h1:p1,h2:p2,h3:p3/0?option=…``.
+    """Parse ``redis+quorum://user:password@h1:p1,h2:p2,h3:p3/0?option=…``. Raises `Misuse` if it is not valid.
 
-    Returns the connection options of each node. Hosts without a user and password get those of the first host. Raises
-    `Misuse` if the URL is not valid.
+    Hosts without a user and password get those of the first host.
     """
     scheme, _, rest = url.partition("://")
     cut = min((at for at in (rest.find("/"), rest.find("?")) if at >= 0), default=len(rest))
@@ -90,10 +77,7 @@ def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
 
 
 def warn_if_even(count: int) -> None:
-    """Warn if ``count``, the number of Redis servers in a quorum, is even.
-
-    The extra server adds no fault tolerance. For example, 4 servers tolerate one failure, and so do 3.
-    """
+    """Warn of an even number of nodes: 4 tolerate one failure, and so do 3."""
     if count % 2 == 0:
         warnings.warn(
             f"a quorum of {count} nodes tolerates no more server failures than one of {count - 1} nodes: list "
@@ -103,7 +87,7 @@ def warn_if_even(count: int) -> None:
 
 
 class DuplicateNode(Misuse):
-    """Raised if two addresses in a URL belong to the same Redis server, which would then vote twice."""
+    """Two addresses lead to the same server, which would vote twice."""
 
 
 class QuorumNode:
@@ -124,13 +108,9 @@ class QuorumNode:
         return self._failures > 0
 
     def may_connect(self) -> bool:
-        """Return whether this client may try to connect to the server now, or is still backing off after a failure."""
         return self._now() >= self._connect_at
 
     def connected(self, identity: ServerIdentity) -> None:
-        """Record that a connection to this Redis server was opened, and reset its count of failures. ``identity``
-        identifies the server process that answered.
-        """
         if self._failures:
             log.info("the quorum's node at %s is up again", self.target.where)
         self.identity, self._failures, self._connect_at = identity, 0, 0.0
@@ -146,9 +126,7 @@ class QuorumNode:
 
 
 class QuorumNodes(NodeGroup[int]):
-    """The Redis servers of a quorum, and which of them this client can reach."""
-
-    # `now` (the clock) and `random` are parameters so that tests and simulations can substitute their own.
+    """The nodes of a quorum, and which of them this client can reach."""
 
     kind = "quorum"
 
@@ -164,16 +142,12 @@ class QuorumNodes(NodeGroup[int]):
         self.majority = majority(self.size)
         self.targets = dict(enumerate(targets))
         self.generations = dict.fromkeys(range(self.size), 0)
-        # Whether a majority of the Redis servers has ever answered. Until then, a misconfigured server raises an error.
-        # Afterwards it merely counts as down.
+        # Until an operation has succeeded, a misconfigured node raises an error. Afterwards it merely counts as down.
         self.has_served = False
         self.announced_ms = 0.0
         self.any_sits_out = False
-        self.listed: list[str] = []  # While locks are being listed page by page, this caches the names of all of them.
+        self.listed: list[str] = []  # the names of all locks, from one page of a listing to the next
         self._readmit_at = 0.0
-
-    # The connection code calls the following methods to ask how to send requests, and to
-    # report events such as a timeout.
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         if not identity.is_synced:
@@ -184,10 +158,7 @@ class QuorumNodes(NodeGroup[int]):
         return request.script in MUST_RUN
 
     def connected(self, node: int, identity: ServerIdentity) -> None:
-        """Record that a connection to the Redis server with the index ``node`` was opened.
-
-        Raises `DuplicateNode` if ``identity`` shows that another address in the quorum's URL leads to the same server.
-        """
+        """Record a new connection. Raises `DuplicateNode` if another address leads to the same server."""
         for number, other in enumerate(self.all):
             if number != node and other.identity is not None and other.identity.run_id == identity.run_id:
                 raise DuplicateNode(
@@ -197,9 +168,7 @@ class QuorumNodes(NodeGroup[int]):
         self.all[node].connected(identity)
 
     def connect_failed(self, node: int, error: HoldfastError) -> None:
-        """Record that a server could not be reached."""
-        # Some errors mean that the client is misconfigured, for example with the same server listed twice.
-        # Raise those to the caller.
+        """Record the failure. Raise it if it is a `DuplicateNode`, or a misconfiguration before `has_served`."""
         if isinstance(error, DuplicateNode):
             raise error
         self.all[node].failed(error)
@@ -221,23 +190,16 @@ class QuorumNodes(NodeGroup[int]):
                 connect(node, max(GRACE_S, left_s))
 
     def connect_until(self, connected: int, connecting: Collection[int], started: float, until: float) -> float:
-        """Return the time at which a request should stop waiting for more Redis servers to connect.
-
-        ``connected`` is the number of servers that are already connected. ``connecting`` lists those that are still
-        being connected to. ``started`` is the time at which the request began, and ``until`` is its deadline.
-        """
+        """Return when a request that runs from ``started`` to ``until`` should stop waiting for more connections."""
         if connected < self.majority:
             return until
         if self.has_served and all(self.all[node].is_down for node in connecting):
-            # A majority of the servers is connected. Do not wait for the others, since they were
-            # already down before this request.
+            # The others were already down before this request.
             return started
         return min(until, started + (GRACE_S if self.has_served else FIRST_GRACE_S))
 
     def parse(self, reply: Any) -> Any:
-        """Return a Redis server's ``reply``, converted to an exception object if it is an error.
-        The exception is not raised.
-        """
+        """Return the reply, or the exception that it stands for."""
         if type(reply) is ErrorReply:
             return reply_or_error(reply)
         if reply == SITTING_OUT:
@@ -246,16 +208,12 @@ class QuorumNodes(NodeGroup[int]):
             return other_layout("a node of this quorum", reply[2:].decode(), LAYOUT)
         return reply
 
-    # The following methods bring a Redis server that has lost its data back into the quorum.
-
     def with_readmission(
         self, start: Callable[[QuorumNodes], Operation[T]], is_late: Callable[[], bool]
     ) -> Operation[T]:
-        """Run an operation on a quorum of Redis servers, and return its result. ``start`` creates the operation.
+        """Run the operation that ``start`` creates, after readmitting the nodes that sit out.
 
-        First, try to readmit any server that was excluded from the quorum after losing its data.
-
-        If the operation fails while a server is still excluded, try once more, unless ``is_late()`` reports a timeout.
+        If it fails while a node sits out, try once more, unless ``is_late()``.
         """
         if self._may_readmit():
             yield from self.readmit()
@@ -268,8 +226,7 @@ class QuorumNodes(NodeGroup[int]):
         yield from self.readmit()
         outcome = yield from start(self)
         if may_be_done and isinstance(outcome, CellReply) and not outcome.accepted:
-            # The servers refused our retry of a write. But the first try had an unknown outcome and may have succeeded,
-            # so mark the refusal as uncertain.
+            # The retry was refused, but the first try may have succeeded.
             return cast(T, outcome._replace(unsure=True))
         return outcome
 
@@ -277,21 +234,13 @@ class QuorumNodes(NodeGroup[int]):
         return self.any_sits_out and self.now() >= self._readmit_at
 
     def readmit(self) -> Operation[None]:
-        """Let Redis servers that have lost their data take part in granting locks again.
-
-        Such a server no longer knows which locks it had granted. It may rejoin only once all
-        those locks must have expired.
-        """
+        """Readmit the nodes that have sat out long enough."""
         self.any_sits_out = False
         self._readmit_at = self.now() + READMIT_EVERY_S
         yield from readmission.readmit(self.size, READMISSION, self.announced_ms)
 
     def announce(self, ttl_ms: float) -> Operation[None]:
-        """Tell the Redis servers that this client takes locks with a TTL of up to ``ttl_ms`` milliseconds.
-
-        A server that loses its data could grant a held lock a second time. So it must wait for the longest announced
-        TTL before it grants locks again.
-        """
+        """Store a new longest TTL on a majority. A node that loses its data sits out for that long."""
         if ttl_ms > self.announced_ms:
             yield from run_on_majority("enter", self.size, node_call(scripts.ANNOUNCE, bulk(repr(ttl_ms))))
             self.announced_ms = max(self.announced_ms, ttl_ms)
@@ -324,17 +273,12 @@ class RoundReplies:
 
 
 def node_call(script: Script, *args: bytes) -> ScriptCall:
-    """Build a request that runs the Lua ``script`` with ``args``. Use this for scripts that work on a Redis server as a
-    whole, rather than on one lock.
-    """
-    # Each item of `args` is already in Redis's wire format, so the items can simply be joined.
+    """Build the call of a script about the node as a whole. ``args`` are already encoded."""
     return ScriptCall(script, 3 + len(args), _TWO + NODE_KEYS + b"".join(args))
 
 
 class _ReadmissionCalls:
-    """The Lua script calls that let a Redis server rejoin the quorum after it has lost its data. Until it rejoins, its
-    replies do not count towards a majority.
-    """
+    """The script calls that implement `ReadmissionRequests`."""
 
     state = node_call(scripts.STATE)
 

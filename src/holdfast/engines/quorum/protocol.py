@@ -1,7 +1,6 @@
 """The algorithm by which a majority of independent Redis servers grants a lock and agrees on its fencing token.
 
-This module is the client's side. It does no I/O: its generators yield requests, as the module `rounds` describes. The
-servers run the Lua scripts in the module `scripts`.
+This is the client's side, as operations of `rounds`. The servers run `scripts`.
 
 Each server keeps a counter for the lock. When it grants the lock, it increments the counter and returns the result. If
 a majority returns the same number, and no server returns a higher one, that number is the token. Otherwise the client
@@ -69,58 +68,38 @@ from .rounds import (
 )
 
 SPLIT_S = 0.03
-"""The longest random delay, in seconds, before a client retries after a split vote.
-
-In a split vote, several clients each got the lock on some Redis servers, but none got a majority.
-"""
+"""The longest random delay after a split vote, in which no client got a majority."""
 
 POLL_S = 0.25
-"""About how often the first waiting client tries again, in case a notification was lost. Clients behind it do so less
-often."""
-
-
-# The following code acquires a lock on a majority of the Redis servers.
+"""About how often the first waiter tries again, in case a signal was lost. Those behind it do so less often."""
 
 
 class ClaimRequests(Protocol):
-    """The Redis commands for one attempt to acquire a lock on a majority of several servers."""
+    """The requests for one attempt of a claim."""
 
     @property
     def take(self) -> Any:
-        """The request that asks one Redis server to grant the lock to this client. The reply is one of these strings:
+        """The request that asks a node for the lock. The reply is one of these:
 
-        - ``G token wanted``: the lock is granted with this fencing token. ``wanted`` is 1 if
-          others wait for it, else 0.
-        - ``H token wanted``: this client already held the lock.
-        - ``W left_ms place``: the lock is taken. Its lease expires in ``left_ms`` milliseconds unless it is renewed.
-          ``place`` is the number of clients that wait ahead of this one.
-        - ``B``: the request is refused as stale. It was delayed on its way, and the client has since given
-          up or released the lock.
+        - ``G token wanted``: it is granted. ``wanted`` is 1 if others wait, else 0.
+        - ``H token wanted``: this claim already held it.
+        - ``W left_ms place``: it is held for ``left_ms`` unless renewed, and ``place`` claims wait ahead.
+        - ``B``: the claim has a tombstone.
         """
         ...
 
     @property
     def undo(self) -> Any:
-        """The Redis command that rolls back an attempt to acquire a lock, when too few servers have granted it.
-
-        It releases only what this attempt acquired, so it is harmless if it arrives late.
-        """
+        """The request that releases only what this attempt acquired, so that it is harmless if it arrives late."""
         ...
 
     def mark(self, number: int) -> Any:
-        """Return the request that sets a lock's fencing token to ``number`` on a Redis server.
-
-        It is needed when several servers have granted the lock with different tokens. The reply is 1 on success, or 0
-        if the client no longer holds the lock on that server.
-        """
+        """Return the request that sets the token. The reply is 1, or 0 if this attempt does not hold the node."""
         ...
 
 
 def granted(replies: Replies) -> dict[int, int]:
-    """Return the Redis servers whose ``replies`` grant a lock, as a dict from server index to fencing token.
-
-    Each server has its own token counter, so the tokens may differ.
-    """
+    """Return, by node, the tokens in the replies that grant the lock."""
     found: dict[int, int] = {}
     for node, reply in enumerate(replies):
         if type(reply) is bytes and reply[:1] in (b"G", b"H"):
@@ -129,14 +108,9 @@ def granted(replies: Replies) -> dict[int, int]:
 
 
 def agreed(numbers: Iterable[int], size: int) -> int | None:
-    """Return the highest fencing token in ``numbers`` if it came from a majority of the ``size`` servers, else None.
-
-    For example, with three servers, [7, 7, 6] gives 7, but [7, 6, 6] gives None.
-    """
+    """Return the highest number if a majority gave it, else None: of three, [7, 7, 6] gives 7 and [7, 6, 6] None."""
     numbers = list(numbers)
     highest = max(numbers, default=0)
-    # A fencing token is safe to use only once a majority of the servers has stored it. Any two majorities overlap, so
-    # the lock's next holder is then sure to get a higher token.
     return highest if numbers.count(highest) >= majority(size) else None
 
 
@@ -153,14 +127,10 @@ def is_decided(replies: Replies) -> bool:
 
 
 def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], float]) -> Operation[ClaimStatus]:
-    """Try once to acquire a lock on a majority of the ``size`` Redis servers, and return a
-    status that says how it went.
+    """Try once to acquire a lock on a majority.
 
-    ``requests`` supplies the commands to send. After a failure, any servers that did grant the
-    lock are told to release it.
-
-    If ``waits`` is true and another client holds the lock, the status includes a retry delay,
-    with jitter from ``random``.
+    A failed attempt is undone on the nodes that granted it or still may. With ``waits``, the status then says when to
+    try again.
     """
     replies = yield QuorumRound(everywhere(size, requests.take), is_decided)
     numbers, answered = granted(replies), count_answers(replies)
@@ -172,8 +142,6 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
             wanted = any(replies[node][-2:] == b" 1" for node in numbers)
             return ClaimStatus(State.ADMITTED, token, wanted)
         replies = [None if node in numbers else reply for node, reply in enumerate(replies)]
-    # The attempt to acquire the lock has failed. Undo it on the servers that granted the lock, and on those that have
-    # not replied and may still grant it.
     doubtful = [node for node, reply in enumerate(replies) if reply is None or node in numbers]
     doubtful += [node for node, reply in enumerate(replies) if isinstance(reply, OutcomeUnknown)]
     if doubtful:
@@ -189,18 +157,13 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
 
 
 def write_back(size: int, requests: ClaimRequests, highest: int) -> Operation[int | None]:
-    """Make the Redis servers agree on a lock's fencing token, after they granted the lock with different tokens.
-
-    Send the highest token, ``highest``, to all ``size`` servers. Return it if a majority has stored it, or else None.
-    """
+    """Make all nodes store the token ``highest``. Return it if a majority has, or else None."""
     replies = yield QuorumRound(everywhere(size, requests.mark(highest)), acks_are_decided)
     return highest if count_acks(replies) >= majority(size) else None
 
 
 def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
-    """Return how many seconds a waiting client should pause before it tries again to acquire a lock, given the Redis
-    servers' ``replies`` to its last attempt. ``random`` supplies jitter.
-    """
+    """Return how long a waiter should pause, given the replies to its last attempt."""
     size = len(replies)
     left_s, place = [0.0] * (size - count_answers(replies)), 0
     for reply in replies:
@@ -212,17 +175,13 @@ def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
             left_s.append(0.0)
     free_in_s = sorted(left_s)[majority(size) - 1]
     if free_in_s <= 0:
-        # The vote was split: several clients each got some servers, but none got a majority. Return a short random
-        # delay, so that they do not collide again.
+        # The vote was split. A random delay keeps the clients from colliding again.
         return random() * SPLIT_S
     return min(free_in_s + random() * SPLIT_S * (1 + place), POLL_S * (1 + place) * (0.5 + random()))
 
 
 def leave(size: int, body: Any) -> Operation[bool]:
-    """Release a lock that is kept on several Redis servers. Return whether this client still had it.
-
-    ``size`` is the number of servers, and ``body`` is the release command to send to each.
-    """
+    """Send the release ``body`` to all nodes. Return False if a majority did not have the claim."""
 
     def enough(replies: Replies) -> bool:
         there, gone = (sum(reply == outcome for reply in replies) for outcome in (1, 0))
@@ -237,28 +196,21 @@ def leave(size: int, body: Any) -> Operation[bool]:
 
 
 class RestoredClaim(Protocol):
-    """A lock that this client holds, and can restore on a Redis server that has lost it, for example in a restart.
-
-    The lock stays valid while a majority of the servers has it. The next renewal restores it on the others.
-    """
+    """An admitted claim that a renewal can restore on the nodes that have lost it."""
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock on a Redis server that has lost it.
+        """Build the request that restores the claim. A node refuses if it has issued a higher token.
 
-        The server refuses if it has issued a fencing token higher than the lock's ``token``.
-
-        A server that has lost its data knows only an upper bound for the tokens it issued before. With ``strict``, it
-        also refuses if that bound is higher than ``token``.
+        A node that has lost its data knows only an upper bound for its earlier tokens. With ``strict``, it also refuses
+        if that bound is higher.
         """
         ...
 
 
 def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]) -> Operation[dict[str, ClaimStatus]]:
-    """Renew several leases on a majority of the Redis servers. Return a dict from lease id to status, without the
-    leases whose outcome is unclear.
+    """Send the renewal ``body`` to all nodes. Return the status by claim id, without those that are unclear.
 
-    ``size`` is the number of servers, and ``body`` is the renewal command to send to each. ``claims`` lists the leases
-    as tuples of (id, original lock request, fencing token or 0 if unknown).
+    Each of ``claims`` is (id, its requests, its token or 0 if unknown).
     """
 
     def enough(replies: Replies) -> bool:
@@ -287,14 +239,11 @@ def _votes(replies: Replies, at: int) -> list[Any]:
 
 
 def _held(votes: Replies) -> dict[int, int]:
-    """Return the servers on which this client has the lock, with the fencing token that each has stored."""
     return {node: int(parts(vote)[1]) for node, vote in enumerate(votes) if parts(vote)[:1] == [b"H"]}
 
 
 def _is_settled(votes: Replies) -> bool:
-    """Return whether the Redis servers' replies so far (``votes``) already decide if a lease is still held by a
-    majority, whatever the remaining servers reply.
-    """
+    """Return whether enough nodes have replied to judge the lease."""
     size, numbers = len(votes), _held(votes)
     if _common(numbers, size):
         return True
@@ -302,31 +251,21 @@ def _is_settled(votes: Replies) -> bool:
 
 
 def _common(numbers: Mapping[int, int], size: int) -> int:
-    """Return the fencing token that a majority of the servers agrees on, or 0 if there is none.
-
-    ``numbers`` maps servers to the token that each has stored for the lock. ``size`` is the total number of servers.
-    """
-    # Do not trust a token that only a minority of the servers has. It may come from a delayed lock request that reached
-    # those servers late, after other clients had already held the lock.
+    """Return the token that a majority has, or 0."""
+    # A minority's token may come from a delayed request that arrived after other clients had held the lock.
     counts = Counter(numbers.values())
     return next((number for number, count in counts.items() if count >= majority(size)), 0)
 
 
 def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[ClaimStatus | None]:
-    """Count the Redis servers' replies (``votes``) to a lease renewal. Return the lease's status, or None if too
-    few servers answered to tell.
-
-    If a server has lost the lease, for example in a restart, try to restore it there.
-    """
+    """Return the lease's status, or None if too few nodes answered. Restore it on the nodes that have lost it."""
     size, numbers = len(votes), _held(votes)
     free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"]]
     wanted = any(votes[node][2] == b"1" for node in numbers)
     if common := _common(numbers, size):
         behind = [node for node, number in numbers.items() if number < common]
         if free or behind:
-            # This client still holds the lock on a majority of the servers, so nobody else can hold it. It
-            # is therefore safe to repair the other servers: those that have lost the lock, or store it with
-            # an outdated fencing token.
+            # Nobody else can hold the lock while a majority has this claim, so it is safe to repair the others.
             yield QuorumRound(dict.fromkeys(free + behind, claim.regrant(common, strict=False)), at_once)
         return ClaimStatus(State.ADMITTED, common, wanted)
     unknown = size - count_answers(votes)

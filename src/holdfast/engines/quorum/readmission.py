@@ -1,7 +1,4 @@
-"""Letting a Redis server rejoin a quorum after it has lost its data.
-
-The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
-"""
+"""Letting a node rejoin a quorum after it has lost its data."""
 
 from __future__ import annotations
 
@@ -11,25 +8,19 @@ from typing import Any, NamedTuple, Protocol
 from .rounds import Operation, QuorumRound, Replies, answered_by, everywhere, majority, parts
 
 READMIT_S = 0.15
-"""The timeout, in seconds, for each step of bringing Redis servers back into the quorum after
-they have lost their data.
-
-A lock request waits for these steps. After the timeout, it goes ahead without those servers.
-"""
+"""How long each step of a readmission waits for slow nodes. It delays the request that follows."""
 
 
 class NodeState(NamedTuple):
-    """The state that one Redis server of a quorum reports about itself, such as whether it has lost its data."""
+    """What a node reports about itself."""
 
-    # Whether the server's replies count towards a majority.
+    # Whether its replies count for a majority.
     counts: bool
-    # The highest fencing token that the server knows of.
+    # The highest token that it knows of.
     highest: int
-    # The longest lock TTL that any client uses. A server that loses its data must not grant locks for this long,
-    # because locks that it granted earlier may still be held.
+    # The longest TTL that was announced.
     longest_ms: float
-    # The time at which the server noticed that it had lost its data, by its own clock. Ignore this field for a
-    # server whose data is intact.
+    # When it noticed the loss of its data, by its own clock. This means nothing if it counts.
     since: bytes
     noticed_ms_ago: float
 
@@ -40,10 +31,7 @@ class NodeState(NamedTuple):
 
 
 class ReadmissionRequests(Protocol):
-    """An interface for building the requests that readmit a Redis server to a quorum.
-
-    A server that has lost its data does not count towards a majority until it is readmitted.
-    """
+    """The requests that ask for a node's state, and readmit it."""
 
     @property
     def state(self) -> Any: ...
@@ -52,12 +40,9 @@ class ReadmissionRequests(Protocol):
 
 
 def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operation[None]:
-    """Let Redis servers that have lost their data vote in the quorum again.
+    """Readmit each node that has lost its data, once every lease that it may have forgotten has expired.
 
-    A server is readmitted only after every lease that it may have forgotten has expired.
-
-    ``size`` is the number of servers. ``requests`` builds the requests that query and readmit a server. ``known_ms`` is
-    the longest lease TTL that this client knows of, in milliseconds.
+    ``known_ms`` is the longest TTL that this client knows of.
     """
 
     def enough(replies: Replies) -> bool:
@@ -71,16 +56,12 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # A wiped server must learn the highest fencing token from a majority of healthy servers before it votes again.
-        # Too few of them have answered, so give up for now.
+        # The highest token must come from a majority of intact nodes, and too few of them have answered.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
-    # Find the highest fencing token issued so far. A server that lost its data must continue above
-    # it, or tokens could repeat.
     highest = max(state.highest for state in known)
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    # `whole` means "no stored values were lost". Storing a value requires a fencing token. So if no token was ever
-    # issued, there was nothing to lose.
+    # No cell was lost if no token was ever issued, because writing one needs a token.
     whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)

@@ -1,17 +1,10 @@
-"""The building blocks for operations on a quorum of Redis servers. This module does no I/O.
+"""The rounds of which operations on a quorum consist. No I/O.
 
-A round is one step of an operation: it sends requests to several servers at once, and collects their replies. An
-operation is a generator. It yields a round, receives the replies, and eventually returns its result. The synchronous
-client, the asyncio client, and the tests with simulated servers can therefore all run the same code.
+A round sends requests to several nodes at once. An operation yields a round, and receives a list with one item for each
+node: its reply, an exception if it could not be reached or refused, or None if it had not replied when the round ended.
 
-The replies are a list with one item per server. Each item is one of these:
-
-* The server's reply.
-* An exception, if the server could not be reached or refused the request.
-* None, if the server had not replied when the round ended.
-
-A server that has lost its data is said to *sit out*. It grants nothing and has no vote until every lease that it may
-have forgotten has expired. Meanwhile it answers requests with the single letter ``Q``, the constant `SITTING_OUT`.
+A node that has lost its data *sits out*: it has no vote until every lease that it may have forgotten has expired, and
+answers `SITTING_OUT` meanwhile.
 """
 
 from __future__ import annotations
@@ -25,20 +18,16 @@ from ...model import NEVER_S
 T = TypeVar("T")
 
 Replies = Sequence[Any]
-"""The replies to one round of requests, with one item for each node."""
 
 SITTING_OUT = b"Q"
-"""The reply of a Redis server that has lost its data. For a while, such a server does not count towards the
-majority that grants a lock.
-"""
 
 
 class QuorumRound(NamedTuple):
-    """Requests that are sent to several Redis servers at the same time."""
+    """Requests that are sent at the same time. ``bodies`` has them by the index of their node.
 
-    # `bodies` maps the index of each server to the request to send to it. `enough` is called with the replies received
-    # so far, and returns True to stop waiting for more. `within_s` is how long to wait for the last minority of the
-    # servers. It counts from when the others have replied, so that it holds on a network of any latency.
+    ``enough`` gets the replies so far, and returns True to stop waiting. ``within_s`` is how long to wait for the last
+    minority. It counts from when the others have replied, so that it holds on a network of any latency.
+    """
 
     bodies: Mapping[int, Any]
     enough: Callable[[Replies], bool]
@@ -49,17 +38,12 @@ Operation = Generator[QuorumRound, Replies, T]
 
 
 def at_once(replies: Replies) -> bool:
-    """Return True, whatever ``replies`` have arrived.
-
-    Use this as the stop condition for requests that are sent to several servers without waiting for their replies.
-    """
+    """End a round without waiting for replies."""
     return True
 
 
 def answered_by(nodes: Iterable[int]) -> Callable[[Replies], bool]:
-    """Return a predicate that takes the replies received so far, and is true once every
-    server in ``nodes`` has replied.
-    """
+    """Return the condition that all of ``nodes`` have replied."""
     nodes = tuple(nodes)
 
     def enough(replies: Replies) -> bool:
@@ -91,7 +75,6 @@ def count_answers(replies: Replies) -> int:
 
 
 def count_missing(replies: Replies) -> int:
-    """Return the number of servers that have not replied yet."""
     return replies.count(None)
 
 
@@ -119,30 +102,21 @@ def majority_error(what: str, replies: Replies) -> HoldfastError:
 
 
 def count_acks(replies: Replies) -> int:
-    """Return the number of servers that have confirmed a request."""
     return replies.count(1)
 
 
 def acks_are_decided(replies: Replies) -> bool:
-    """Return whether the outcome of a request to several servers is certain.
-
-    It is certain once a majority has confirmed the request, or once so many have failed that a majority is impossible.
-    """
+    """Return whether a majority has confirmed a request, or no longer can."""
     needed, acks = majority(len(replies)), count_acks(replies)
     return acks >= needed or acks + count_missing(replies) < needed
 
 
 def everywhere(size: int, body: Any) -> dict[int, Any]:
-    """Return a dict that maps the index of each of ``size`` servers to the same request, ``body``."""
     return dict.fromkeys(range(size), body)
 
 
 def run_on_majority(what: str, size: int, body: Any) -> Operation[None]:
-    """Send the request ``body`` to all Redis servers of a quorum. Raise an exception unless a
-    majority of them executes it.
-
-    ``size`` is the number of servers. ``what`` names the request in the error message.
-    """
+    """Send ``body`` to all nodes, and raise unless a majority answers. ``what`` names the request in the error."""
 
     def enough(replies: Replies) -> bool:
         answered = count_answers(replies)

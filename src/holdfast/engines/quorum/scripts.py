@@ -1,5 +1,4 @@
-"""The Lua scripts that implement locks on one Redis server of a quorum. The module `protocol`
-combines the servers' replies.
+"""The Lua scripts for locks on one node of a quorum. `protocol` combines the nodes' replies.
 
 The hash ``holdfast:quorum:node`` describes the server itself. It has these fields:
 
@@ -7,7 +6,7 @@ The hash ``holdfast:quorum:node`` describes the server itself. It has these fiel
     run       the run id of the Redis process that is allowed to vote
     floor     a number that every new fencing token must exceed
     longest   the longest TTL that any client has used for a lock, in ms
-    whole     1 if the server has certainly lost none of the application's stored values
+    whole     1 if the server has certainly lost no cell
     since     when a loss of the server's data was noticed
 
 The hash ``holdfast:quorum:numbers`` has the counters from which fencing tokens come. A new counter starts from the
@@ -18,7 +17,7 @@ Each lock has keys with these suffixes:
     h   the current holder; the key expires with the holder's lease
     w   a sorted set of the waiters, in order of arrival
     c   a hash with the details of the waiters
-    x   a key that a released lock request may leave behind, so that a delayed copy of that request is refused
+    x   a claim's tombstone
 
 The client appends two arguments to every script call. The first says how durable the server's writes are:
 
@@ -177,18 +176,10 @@ local held = holder(h)
 local ours = held and held[1] == id
 """
 
-# Each script below runs on one of the independent Redis servers that form the quorum. The module
-# `protocol` describes the replies.
+# `protocol.ClaimRequests` describes the replies.
 
-# This script acquires a lock, or joins its queue. Its arguments are:
-#   1. the id of the lock request
-#   2. the number of this attempt
-#   3. '1' if the client wants to wait when the lock is taken
-#   4. the TTL in ms
-#   5. the client's notification channel
-#   6. the client's name
-#   7. user data to store with the lock
-#   8. the name of the counter from which this lock's fencing tokens come
+# The arguments of TAKE and UNDO are the claim's id, the number of the attempt, '1' to wait, the TTL in ms, the inbox's
+# channel, the owner, the payload, and the name of the lock's token counter.
 TAKE = Script(
     LAYOUT_LINE,
     NODE,
@@ -215,8 +206,7 @@ return string.format('G %.0f %d', number, wanted)
 """,
 )
 
-# This script stores the fencing token that a client has settled on, after the Redis servers granted its lock with
-# different tokens. The arguments are those of the original lock request, followed by the token.
+# The arguments are those of TAKE, and the token that the client has settled on.
 MARK = Script(
     LAYOUT_LINE,
     NODE,
@@ -231,8 +221,6 @@ return 1
 """,
 )
 
-# This script undoes an attempt to acquire a lock. It takes the same arguments as the script
-# `TAKE`, which makes the attempt.
 UNDO = Script(
     LAYOUT_LINE,
     NODE,
@@ -247,8 +235,7 @@ return publish(1)
 """,
 )
 
-# This script releases a lock, or removes a waiting client from its queue. Arguments: the id of the lock request,
-# whether to store a record of the release (a tombstone), and for how many ms to keep that record.
+# The arguments are the claim's id, whether to leave a tombstone, and for how many ms.
 LEAVE = Script(
     LAYOUT_LINE,
     NODE,
@@ -270,8 +257,7 @@ return publish(there)
 """,
 )
 
-# This script renews several leases. It takes three arguments per lease: its id, its TTL, and its
-# client's notification channel.
+# Each claim has three arguments: its id, its TTL and its inbox's channel.
 RENEW = Script(
     LAYOUT_LINE,
     NODE,
@@ -301,11 +287,8 @@ return table.concat(replies, ' ')
 """,
 )
 
-# This script restores a held lock on a Redis server that has lost it. It refuses if the server has issued a higher
-# fencing token. The arguments are:
-#   1-8. the original lock request
-#   9. the lock's fencing token
-#   10. '1' to also refuse if the token is below `floor`, the server's upper bound for tokens issued before a data loss
+# This restores a claim on a node that has lost it, unless the node has issued a higher token. The arguments are those
+# of TAKE, the token, and '1' to also refuse a token below `floor`.
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,
@@ -351,8 +334,7 @@ return reply
 """,
 )
 
-# This script records the longest lock TTL that clients use. Its argument is a TTL in ms. A server that loses its data
-# must wait that long before it grants locks again, because earlier locks may still be held.
+# The argument is a TTL in ms, which is kept if it is the longest.
 ANNOUNCE = Script(
     LAYOUT_LINE,
     NODE,
@@ -388,11 +370,8 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 """,
 )
 
-# This script lets a Redis server grant locks again after it has lost its data. Its arguments are:
-#   1. the time at which the loss was noticed
-#   2. the highest fencing token issued so far, which new tokens must exceed
-#   3. the longest lease TTL in ms
-#   4. '1' if the server certainly had no user data to lose
+# This readmits a node. The arguments are when the loss was noticed, the highest token so far, the longest TTL in ms,
+# and '1' if there certainly was no cell to lose.
 ADMIT = Script(
     LAYOUT_LINE,
     r"""
@@ -411,6 +390,4 @@ return 1
 """,
 )
 
-# This script returns one page of the Redis keys of locks. Its arguments are the cursor and the MATCH
-# pattern for the SCAN command.
 SCAN = Script(LAYOUT_LINE, NODE, "return call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 1000)")

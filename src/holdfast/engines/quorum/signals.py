@@ -1,8 +1,7 @@
-"""Receiving "the lock is free" notifications from the Redis servers of a quorum.
+"""Receiving signals from the nodes of a quorum.
 
-When a lock is released, each server notifies the client that has waited longest on that server. A single server can be
-wrong, because it might not know about the current holder. A client therefore waits until a majority of the servers has
-notified it. Then it tries again to acquire the lock.
+On a release, each node signals its first waiter. A single node may not know the current holder, so a waiter tries again
+only once a majority has signalled it.
 """
 
 from __future__ import annotations
@@ -23,15 +22,11 @@ from ..redis.target import RedisTarget
 from .rounds import majority
 
 MOST_COUNTED = 4096
-"""The maximum number of entries in the table that records which Redis servers have reported a lock as free.
-
-A waiter is woken once a majority has reported that. If the table grows too large, it is cleared. A waiter may then miss
-its wake-up, but it still gets the lock later by polling.
-"""
+"""Beyond this many claims, the votes are cleared. A waiter that misses its signal still gets the lock by polling."""
 
 
 class WakeupVotes:
-    """Wakes a waiting client once a majority of the Redis servers has reported that the lock it wants is free."""
+    """A filter that holds back a claim's ADMITTED until a majority has sent it, and then delivers NUDGE."""
 
     def __init__(self, size: int, deliver: Deliver) -> None:
         self.deliver = deliver
@@ -39,10 +34,6 @@ class WakeupVotes:
         self._senders: dict[str, set[int]] = {}
 
     def receive(self, node: int, signal: Signal) -> None:
-        """Pass a notification from the Redis server ``node`` on to the client's ``deliver`` callback.
-
-        A "lock is free" notification is held back until a majority of the servers has sent it.
-        """
         if signal.kind != model.ADMITTED:
             self.deliver(signal)
             return
@@ -56,9 +47,7 @@ class WakeupVotes:
 
 
 class QuorumSubscription(NodeSubscription[int]):
-    """A client's Pub/Sub subscription to notifications about its locks, on all Redis servers of a quorum."""
-
-    # `on_change` is called whenever a node has confirmed or refused the subscription.
+    """The subscription to a client's inbox. ``on_change`` is called when a node has confirmed or ended it."""
 
     def __init__(self, size: int, inbox: str, on_change: Callable[[], None]) -> None:
         self.refusal: Misuse | None = None
@@ -72,7 +61,6 @@ class QuorumSubscription(NodeSubscription[int]):
 
     @property
     def is_ready(self) -> bool:
-        """Whether a majority of the Redis servers has confirmed the subscription."""
         return len(self._subscribed) >= self._majority
 
     def begin(self) -> bool:
@@ -85,8 +73,7 @@ class QuorumSubscription(NodeSubscription[int]):
         return not has_begun
 
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
-        # Send a test PUBLISH first, to find out whether this Redis user is allowed to publish. The Lua scripts that
-        # send notifications would hide that error.
+        # The trial PUBLISH shows a missing permission, which the scripts would hide.
         for command in (pack("PUBLISH", self._channel, ""), pack("SUBSCRIBE", self._channel)):
             reply = reply_or_error((yield (command,))[0])
             if isinstance(reply, Exception):
@@ -108,7 +95,7 @@ class QuorumSubscription(NodeSubscription[int]):
 
 
 class QuorumSubscribers:
-    """Receives notifications about locks from several Redis servers, in one thread for each server."""
+    """The subscribers to a client's inbox, with one thread for each node."""
 
     def __init__(self, targets: list[RedisTarget], inbox: str) -> None:
         self._changed = threading.Condition()
@@ -120,9 +107,7 @@ class QuorumSubscribers:
             self._changed.notify_all()
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Subscribe to notifications, such as that a lock is free, and pass them to ``deliver``."""
-        # This waits until a majority of the servers has confirmed the subscription. It returns True the first time, and
-        # False if the client was already subscribed. `resync` is called whenever notifications may have been missed.
+        """Wait until a majority has confirmed the subscription. Return True the first time."""
         subscription = self._subscription
         subscription.votes.deliver, subscription.resync = deliver, resync
         with self._changed:
@@ -138,7 +123,7 @@ class QuorumSubscribers:
 
 
 class AsyncQuorumSubscribers:
-    """Receives notifications about locks from several Redis servers, in one task for each server."""
+    """The subscribers to a client's inbox, with one task for each node."""
 
     def __init__(self, targets: list[RedisTarget], inbox: str) -> None:
         self._changed = asyncio.Event()
@@ -146,14 +131,7 @@ class AsyncQuorumSubscribers:
         self._subscribers = AsyncNodeSubscribers(dict(enumerate(targets)), self._subscription)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Subscribe to notifications about locks (for example, that one is free) on all Redis servers of the quorum,
-        and pass them to the callback ``deliver``.
-
-        The callback ``resync`` is called whenever notifications may have been missed.
-
-        Wait up to ``timeout_s`` seconds for a majority of the servers to confirm the subscription. Return True for a
-        new subscription, and False if an earlier call had already subscribed.
-        """
+        """Wait until a majority has confirmed the subscription. Return True the first time."""
         subscription = self._subscription
         subscription.votes.deliver, subscription.resync = deliver, resync
         self._subscribers.start()
