@@ -1,3 +1,3 @@
-"""The PostgreSQL engine, which keeps locks and stored values in one schema of a database."""
+"""The PostgreSQL engine, which keeps turnstiles and cells in one schema of a database."""
 
 from .target import Postgres as Postgres

@@ -1,4 +1,4 @@
-"""The connections of one client to PostgreSQL, for an asyncio event loop."""
+"""The link to PostgreSQL for an event loop."""
 
 from __future__ import annotations
 
@@ -26,10 +26,7 @@ T = TypeVar("T")
 
 
 class AsyncPostgresLink:
-    """One client's connections to a PostgreSQL server, shared by the tasks of an event loop.
-
-    All tasks send their queries on one connection. A background thread receives notifications on a second one.
-    """
+    """A link on which all tasks share one connection. A thread receives signals on a second one."""
 
     lifeline = None
 
@@ -49,7 +46,7 @@ class AsyncPostgresLink:
         self._signals = SignalSource(self._target, self._system, self.inbox, self._probe)
         self._cleanup = RowCleanup(self._system)
         self._cleaning: asyncio.Task[None] | None = None
-        # Only one task at a time opens the connection for notifications, because each attempt occupies a thread.
+        # Only one task at a time opens the connection for signals, because each attempt occupies a thread.
         self._connecting_signals = asyncio.Lock()
         self._closed = False
 
@@ -89,9 +86,6 @@ class AsyncPostgresLink:
         return outcomes
 
     def _clean_up(self, shared: SharedPostgresConnection) -> None:
-        """Start a background task that deletes unused rows from holdfast's tables, if a cleanup is due. The task uses
-        the connection ``shared``.
-        """
         call = self._cleanup.due()
         if call is not None and not shared.closed:
             self._cleaning = asyncio.create_task(self._run_cleanup(shared, call), name="holdfast-postgres-sweep")
@@ -101,7 +95,6 @@ class AsyncPostgresLink:
         self._cleanup.note(reply)
 
     async def _connected(self, timeout_s: float) -> SharedPostgresConnection:
-        """Return the connection that all tasks share for their calls. Open it if it is not open."""
         if self._connection is not None and not self._connection.closed:
             return self._connection
         if self._closed:
@@ -109,8 +102,7 @@ class AsyncPostgresLink:
         self._loop = asyncio.get_running_loop()
         if self._connecting is None:
             self._connecting = asyncio.create_task(self._connect(timeout_s), name="holdfast-postgres-connect")
-            # If all callers are cancelled, nobody sees a failure to connect. Fetch the task's exception, so that
-            # asyncio does not log "Task exception was never retrieved".
+            # If all callers are cancelled, asyncio would log the exception that nobody has read.
             self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
         try:
             async with asyncio.timeout(timeout_s):
@@ -132,8 +124,6 @@ class AsyncPostgresLink:
         finally:
             self._connecting = None
 
-    # The following methods subscribe to the server's notifications about locks.
-
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._closed:
             raise Misuse("this client is closed")
@@ -143,10 +133,7 @@ class AsyncPostgresLink:
         return await self._connect_signals(functools.partial(self._signals.listen, deliver, resync), timeout_s)
 
     async def _connect_signals(self, connect: Callable[[float], T], timeout_s: float) -> T:
-        """Run ``connect``, a blocking function that sets up the PostgreSQL connection for notifications, in a thread.
-        Only one task does so at a time.
-        """
-        # Raises `Unavailable` if another task is still connecting after `timeout_s` seconds.
+        """Run ``connect`` in a thread. Raises `Unavailable` if another task is still doing so after ``timeout_s``."""
         until = self._system.monotonic() + timeout_s
         try:
             async with asyncio.timeout(timeout_s):
@@ -170,12 +157,7 @@ class AsyncPostgresLink:
         self._signals.unwatch(self._channel_of(turnstile))
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """Return whether this client's connection goes through a pooler such as PgBouncer.
-
-        A pooler can break LISTEN. To let the caller test that, send a NOTIFY on ``channel`` if one is given.
-
-        Do not call this from the event loop's thread, because it blocks until the loop has done the work.
-        """
+        """Implement `listener.Probe`. This waits for the event loop, so do not call it from the loop's thread."""
 
         async def probe() -> bool:
             shared = await self._connected(timeout_s)
@@ -206,7 +188,6 @@ class AsyncPostgresLink:
             self._connection.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         if self._connection is not None and not self._connection.closed:
             abandon(self._connection.connection)
         self._signals.abandon()

@@ -1,8 +1,7 @@
-"""Deletes obsolete rows from holdfast's PostgreSQL tables. Every active client deletes a few from time to time.
+"""Deleting obsolete rows. Every active client deletes a few from time to time.
 
-Each lock has a row that stores its last fencing token. The row is deleted an hour after the lock's last use. Tokens
-must keep rising even after that. They do, because they are timestamps from the server's clock. The only exception is a
-clock that is set back by more than an hour.
+A turnstile's row, with its last token, is deleted an hour after its last use. Tokens still rise after that, because
+they come from the server's clock, unless that is set back by more than an hour.
 """
 
 from __future__ import annotations
@@ -17,40 +16,30 @@ from .system import System
 log = get_logger("holdfast.postgres")
 
 EVERY_S = 60.0
-"""How often each client deletes obsolete rows from PostgreSQL, in seconds. A client's first cleanup comes at a random
-time, so that short-lived clients also do some of the work.
-"""
+"""How often a client cleans up. The first time is random, so that short-lived clients do some of the work."""
 
 MAX_FACTOR = 16
 """While cleanups find nothing, the time between them doubles, up to this multiple of `EVERY_S`."""
 
 AGAIN_S = 1.0
-"""The delay, in seconds, before the next cleanup if the previous one deleted most of the rows that it examined.
-
-More obsolete rows probably remain, so the delay is short.
-"""
+"""The delay after a cleanup that deleted most of the rows that it examined."""
 
 TIMEOUT_S = 1.0
-"""The timeout, in seconds, for deleting one batch of obsolete rows from PostgreSQL."""
 
 IDLE_S = 3600.0
 """How long a turnstile has to be unused before its row is deleted. It must be longer than a tombstone lasts."""
 
 BATCH = 100
-"""How many queues one cleanup examines."""
+"""How many turnstiles one cleanup examines."""
 
 ANYWHERE = -1
-"""A special row id that means "start at a random row".
-
-A cleanup scans PostgreSQL's table of locks for obsolete rows, beginning at a given row id.
-"""
+"""The id that makes a cleanup start at a random row."""
 
 _NOW = "(date_part('epoch', now()) * 1000000)::bigint"
 _LONG_AGO = f"{_NOW} - $3"
 
-# This statement deletes obsolete rows from holdfast's tables. It uses SKIP LOCKED, because waiting for a row that
-# another transaction is using could cause a deadlock. It examines $2 turnstiles after the id $1, and deletes those that
-# were unused for $3 microseconds.
+# This examines $2 turnstiles after the id $1, and deletes those that were unused for $3 microseconds. It uses SKIP
+# LOCKED, because waiting for a row could cause a deadlock.
 SWEEP = Statement(
     "sweep",
     (INT8, INT8, INT8),
@@ -99,9 +88,7 @@ class RowCleanup:
         self._after = self._start()
 
     def due(self) -> Call | None:
-        """Return the PostgreSQL call that deletes a batch of unused rows from holdfast's tables, or
-        None if no cleanup is due yet.
-        """
+        """Return the call for a cleanup, or None if none is due."""
         now = self._system.monotonic()
         if now < self._at:
             return None
@@ -109,9 +96,7 @@ class RowCleanup:
         return SWEEP, (b"%d" % self._after, b"%d" % BATCH, b"%d" % (IDLE_S * 1e6))
 
     def note(self, reply: Any) -> None:
-        """Process the ``reply`` to a query that deleted a batch of unused rows, and schedule the next such cleanup:
-        soon if many rows were deleted.
-        """
+        """Schedule the next cleanup by the reply to the last one."""
         if isinstance(reply, Exception) or reply.status == ERROR:
             log.debug("the periodic cleanup of unused rows in PostgreSQL failed: %s", reply)
             return

@@ -1,7 +1,4 @@
-"""Low-level helpers for connecting to PostgreSQL with libpq, and for waiting on sockets.
-
-A connection is either opened here, or obtained from a function that the user supplies.
-"""
+"""Connecting to PostgreSQL with libpq, and waiting on sockets."""
 
 from __future__ import annotations
 
@@ -20,9 +17,7 @@ from .target import Postgres
 
 @hide_variables
 def connect(target: Postgres, timeout_s: float) -> Any:
-    """Connect to the first PostgreSQL host of ``target`` that accepts a connection, and return the
-    libpq connection (``PGconn``).
-    """
+    """Return a ``PGconn`` to the first host that accepts a connection."""
     started = monotonic()
     hosts = target.attempts()
     failure: HoldfastError | None = None
@@ -53,9 +48,10 @@ def connect(target: Postgres, timeout_s: float) -> Any:
 
 
 def libpq_connection(made: Any) -> Any:
-    """Return the libpq connection inside a psycopg connection."""
-    # `made` comes from the user's connection factory. Raises `Misuse` if it is not a psycopg connection, or is in a
-    # transaction or pipeline, and `Unavailable` if it is closed.
+    """Return the libpq connection inside what the user's connection factory has made.
+
+    Raises `Misuse` if that is no psycopg connection or is in use, and `Unavailable` if it is closed.
+    """
     if not isinstance(made, psycopg.Connection | psycopg.AsyncConnection):
         raise Misuse(f"the function that makes connections returned {type(made).__name__}, not a psycopg connection")
     pg: Any = made.pgconn
@@ -71,8 +67,7 @@ def libpq_connection(made: Any) -> Any:
 
 
 def ready_sockets(until: float, *sockets: int, writes: bool = False) -> set[int]:
-    """Wait until at least one of several sockets can be read, and return all that are ready."""
-    # The result is empty if none is ready before `time.monotonic()` reaches `until`.
+    """Return the sockets that are ready as soon as any is, or none at the monotonic time ``until``."""
     left_s = max(0.0, until - monotonic())
     if not hasattr(select, "poll"):
         reads, writable, _ = select.select(sockets, sockets if writes else [], [], left_s)

@@ -1,10 +1,6 @@
-"""A single connection to PostgreSQL, which sends queries in a pipeline and runs each in its own transaction.
+"""A connection to PostgreSQL, which pipelines its calls and runs each in its own transaction.
 
-A new connection first checks the server and prepares its statements.
-
-Queries go directly to libpq, which handles the protocol, TLS and authentication. psycopg's layer on top of
-libpq is bypassed for speed. Acquiring and releasing a lock takes only two round trips, and that layer would
-add noticeably to their time.
+Calls go directly to libpq, because psycopg's layer on top would add noticeably to their time.
 """
 
 from __future__ import annotations
@@ -32,11 +28,7 @@ SQLSTATE = pq.DiagnosticField.SQLSTATE
 
 READ_COMMITTED = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 CATALOG_FIRST = b"SET LOCAL search_path TO pg_catalog"
-"""The SQL that makes PostgreSQL look up names in pg_catalog, for the current transaction only.
-
-It uses SET LOCAL because a connection pooler may share the session with other programs. holdfast must
-not change their settings.
-"""
+"""This is LOCAL because a pooler may share the session with other programs."""
 
 Call = tuple[Statement, Sequence[bytes | None]]
 
@@ -44,10 +36,7 @@ _LATE = object()
 
 
 class TurnLock(NamedTuple):
-    """A PostgreSQL advisory lock that serves to wake the next client in a queue.
-
-    Each queued client holds one, and the client behind it blocks on it. Releasing it wakes just that client.
-    """
+    """The advisory lock that a claim holds. The claim behind it blocks on it, so a release wakes just that one."""
 
     claim: bytes
     queue: bytes
@@ -55,15 +44,14 @@ class TurnLock(NamedTuple):
 
 
 class PostgresConnection:
-    """A connection to a PostgreSQL server that runs each call in a separate transaction."""
+    """A connection to PostgreSQL.
 
-    # `pooled` is true if the connection goes through a pooler such as PgBouncer. Such a connection must not change
-    # settings or prepare statements, because other programs use the same server sessions.
+    If it is ``pooled`` (as by PgBouncer), it must not change settings or prepare statements, because other programs use
+    the same sessions.
+    """
 
     def __init__(self, target: Postgres, system: System, timeout_s: float, made: Any = None) -> None:
-        """Connect to the PostgreSQL server ``target``, or take over ``made``, a psycopg
-        connection that is already open.
-        """
+        """Connect to ``target``, or take over ``made``, an open psycopg connection."""
         self.where = target.where
         self.target = target
         self._system = system
@@ -72,26 +60,16 @@ class PostgresConnection:
         self.pooled = False
         self._always_begins = False
         self.has_turns = True
-        """Whether the database has holdfast's SQL functions that let a waiting client block until the client ahead of
-        it leaves. They use PostgreSQL advisory locks; see turns.sql.
-        """
+        """Whether the functions of turns.sql can be used."""
         self.turn: TurnLock | None = None
-        """The PostgreSQL advisory lock that this connection holds while its client is in a lock's queue, or None. The
-        next client in the queue blocks on that advisory lock, and wakes when it is released.
-        """
         self.must_release_turn = False
-        """Whether this connection should release its PostgreSQL advisory lock, ``self.turn``, at the next opportunity.
-
-        Releasing the advisory lock wakes the next waiting client.
-        """
+        """Whether to release `turn` when the connection goes back to the pool."""
         self._late: list[Any] = []
         self.waiters: deque[Any] = deque()
-        """One item for each query that still awaits its reply, oldest first. Each item is the ``waiter`` argument of
-        `send`, by which the caller recognises its reply.
-        """
+        """The ``waiter`` given to `send` for each unanswered call, oldest first."""
         self._statements: dict[str, bytes] = {}
         self._results: list[Any] = []
-        # Keep a reference to psycopg's connection, because psycopg warns if an open connection is garbage-collected.
+        # psycopg warns if an open connection is garbage-collected.
         self._made = made
         until = system.monotonic() + timeout_s
         if not psycopg.capabilities.has_pipeline():
@@ -112,22 +90,15 @@ class PostgresConnection:
         descriptors.watch(self, PostgresConnection._let_go)
 
     def error_of(self, result: Any) -> HoldfastError:
-        """Convert the libpq ``result`` of a failed statement to an exception, and return it. Mark this connection as
-        closed if the error made it unusable.
-        """
+        """Return the exception for a failed ``result``, and mark the connection as closed if it is now unusable."""
         state = (result.error_field(SQLSTATE) or b"").decode()
         text = (result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="replace")
         if state in errors.CONNECTION_ENDED or state in errors.SCHEMA_MISSING:
             self.closed = True
         return errors.server_error(state, text, self.where, errors.grants(self.target.schema, self._role))
 
-    # The following methods check and prepare a new connection before its first use.
-
     def _check_server(self, until: float) -> None:
-        """Raise an exception if this server cannot store locks, such as a read-only standby.
-
-        Otherwise, create or upgrade holdfast's schema as needed.
-        """
+        """Refuse a server that cannot keep locks, such as a standby. Create or upgrade the schema as needed."""
         schema = self.target.schema
         facts = (
             "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(),"
@@ -163,9 +134,7 @@ class PostgresConnection:
             self.has_turns = found.get_value(0, 0) == b"t"
 
     def prepare(self, until: float) -> None:
-        """Set up a new connection: PREPARE the frequently used statements (unless behind a
-        pooler), and enter pipeline mode.
-        """
+        """Prepare the frequent statements, unless behind a pooler, and enter pipeline mode."""
         self.has_turns &= not self.pooled
         if not self.pooled:
             settings = "SET search_path TO pg_catalog; SET default_transaction_isolation TO 'read committed'"
@@ -193,7 +162,6 @@ class PostgresConnection:
             raise errors.may_not_create(schema, self._role, self._database, str(error)) from None
 
     def query(self, text: str, until: float) -> list[Any]:
-        """Run SQL and return the results."""
         pg = self.pg
         try:
             pg.send_query(text.encode())
@@ -222,15 +190,10 @@ class PostgresConnection:
         if not self._system.ready_sockets(until, socket, writes=writes):
             raise TimeoutError
 
-    # The following methods send pipelined SQL statements and receive their results.
-
     def send(self, call: Call, waiter: Any, begins: bool) -> None:
-        """Send one SQL statement with its parameters (``call``) to PostgreSQL in pipeline mode,
-        without waiting for its result.
+        """Send a call without waiting. `receive` returns ``waiter`` with its result.
 
-        ``waiter`` is any tag that the caller chooses. `receive` later returns it together with the result.
-
-        With ``begins``, the statement runs in an explicit READ COMMITTED transaction.
+        With ``begins``, the call runs in an explicit READ COMMITTED transaction.
         """
         statement = call[0]
         values = [*call[1]]  # psycopg 3.2 accepts a list, but no tuple.
@@ -254,10 +217,7 @@ class PostgresConnection:
             raise self.unknown_outcome(error) from None
 
     def receive(self) -> list[tuple[Any, Any]]:
-        """Return the query results that have arrived from PostgreSQL, as ``(waiter, result)`` pairs. ``waiter`` is the
-        object that was passed to `send` with the query.
-        """
-        # If the connection turns out to be lost, this method raises `OutcomeUnknown`.
+        """Return the ``(waiter, result)`` pairs that have arrived. A lost connection raises `OutcomeUnknown`."""
         done: list[tuple[Any, Any]] = []
         pg = self.pg
         try:
@@ -270,8 +230,7 @@ class PostgresConnection:
         while self.waiters and not pg.is_busy():
             result = pg.get_result()
             if result is None:
-                # libpq returns None after the last result of each query. Two Nones in a row mean that no
-                # more results have arrived.
+                # None ends the results of a query. Two in a row mean that no more have arrived.
                 if was_none:
                     break
                 was_none = True
@@ -290,8 +249,7 @@ class PostgresConnection:
         for result in results:
             if result.status == ERROR:
                 if len(results) > 1:
-                    # The statement failed. If it was sent together with a BEGIN, there are several results, and the
-                    # open transaction must be rolled back.
+                    # The call was sent with a BEGIN, so its transaction is still open.
                     self._roll_back()
                 return result
         return results[max(0, len(results) - 2)] if results else self.unknown_outcome("it sent no result")
@@ -302,9 +260,6 @@ class PostgresConnection:
         self.pg.pipeline_sync()
 
     def unknown_outcome(self, reason: object) -> OutcomeUnknown:
-        """Return the exception for a call that PostgreSQL did not answer. Such a call may or
-        may not have been executed.
-        """
         return OutcomeUnknown(
             f"the outcome of a call to PostgreSQL at {self.where} is unknown: {' '.join(str(reason).split())}"
         )
@@ -320,13 +275,9 @@ class PostgresConnection:
     def exchange(
         self, calls: Sequence[Call], timeout_s: float, begins: bool = False, last: Call | None = None
     ) -> list[Any]:
-        """Send the SQL statements ``calls`` to PostgreSQL in one pipeline, and return a list of their results.
+        """Pipeline ``calls``, and return their results, with an `OutcomeUnknown` for each that is missing.
 
-        If a result does not arrive in time, the list has an `OutcomeUnknown` error in its place.
-
-        With ``begins``, each statement is wrapped in BEGIN and COMMIT.
-
-        ``last`` is an extra statement to send at the end without waiting. `late_result` returns its result.
+        For ``begins``, see `send`. ``last`` is sent at the end without waiting, and `late_result` returns its result.
         """
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)
@@ -373,8 +324,7 @@ class PostgresConnection:
                 self.close()
 
     def is_fresh(self) -> bool:
-        """Return whether an idle connection can still be used."""
-        # If there is data to read on an idle connection, the server has closed it.
+        """Return whether an idle connection is usable. If there is data to read, the server has closed it."""
         return not self._system.ready_sockets(0.0, self.fileno)
 
     def close(self) -> None:
@@ -389,13 +339,11 @@ class PostgresConnection:
 
 
 _abandoned: list[PostgresConnection] = []
-"""The PostgreSQL connections that this process inherited in a fork. They are kept here so that they are never
-garbage-collected, which would end the parent's sessions.
-"""
+"""Connections inherited in a fork, kept because collecting them would end the parent's sessions."""
 
 
 def abandon(connection: PostgresConnection) -> None:
-    """Drop a connection that a forked child process inherited. The parent process can still use it."""
+    """Drop a connection in a forked child. The parent can still use it."""
     null = os.open(os.devnull, os.O_RDWR)
     os.dup2(null, connection.fileno, inheritable=False)
     os.close(null)

@@ -1,11 +1,9 @@
-"""The PostgreSQL engine for locks and stored values.
+"""The PostgreSQL engine.
 
-Each operation is one transaction that calls one stored function. For an operation on a lock, the function begins by
-locking the table row of that lock.
+Each operation is one transaction that calls one stored function, which begins by locking the turnstile's row.
 
-Locks are as durable as the server's commits. They survive a crash with recovery, and a failover to a
-synchronous standby. Even if a failover loses commits, fencing tokens keep increasing, provided the new server's
-clock is not behind the old one's.
+Claims are as durable as the server's commits: they survive a crash with recovery, and a failover to a synchronous
+standby. Even if a failover loses commits, tokens keep rising, provided the new server's clock is not behind.
 """
 
 from __future__ import annotations
@@ -57,12 +55,10 @@ CAPABILITIES = Capabilities(
 )
 
 RENEW_BATCH = 50
-"""The maximum number of leases to renew in one transaction. The table rows of all those locks
-stay locked until it commits.
-"""
+"""How many leases one transaction renews. Their turnstiles' rows stay locked until it commits."""
 
 PAGE = 1000
-"""Locks are listed page by page. This is the maximum number of locks to read from the database for one page."""
+"""How many turnstiles are read for one page of a listing."""
 
 _STATES = {b"%d" % state: state for state in State}
 _TRUE, _FALSE = b"t", b"f"
@@ -87,10 +83,7 @@ class PostgresEngine:
 
     @property
     def capabilities(self) -> Capabilities:
-        """The features that this PostgreSQL engine supports.
-
-        Notifications are reported as unsupported if a pooler such as PgBouncer blocks them.
-        """
+        """The engine's capabilities, without signals if a pooler blocks them."""
         tied = self.target.ends_with_connection
         return replace(CAPABILITIES, signals=not self.target.polls, tied=tied, renewed_by_any=not tied)
 
@@ -104,14 +97,9 @@ class PostgresEngine:
         return (self._space + name).encode()
 
     def _channel(self, turnstile: Turnstile) -> str:
-        """Return the name of the LISTEN/NOTIFY channel that announces changes to the queue of the
-        lock or group ``turnstile``.
-        """
-        # PostgreSQL limits the length of channel names, so use a hash of the lock's address.
+        """Return the channel for a turnstile's changes. It is a hash, because PostgreSQL limits the length of names."""
         key = f"{self.target.schema} ".encode() + self._key(turnstile.address)
         return f"holdfast_{hashlib.sha256(key).hexdigest()[:32]}"
-
-    # The following methods build requests for turnstiles (the queues of locks, semaphores, elections and groups).
 
     def ping(self) -> Request[None]:
         return Request("ping", (sql.PING, ()), _none)
@@ -155,8 +143,6 @@ class PostgresEngine:
 
         return Request("look", (sql.LOOK, (self._key(turnstile.address),)), parse)
 
-    # The following methods build the requests for cells (stored values that only a lock's holder may write).
-
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return Request("open", (sql.OPEN, (self._key(cell), *_fence(fence))), _cell_reply)
 
@@ -183,8 +169,7 @@ class PostgresEngine:
     def drop(self, cell: str) -> Request[bool]:
         return Request("drop", (sql.DROP, (self._key(cell),)), _is_true)
 
-    # The listing methods come last, because below this point the name `list` refers to the method
-    # instead of the built-in type.
+    # Below this line, `list` in an annotation would mean the method.
 
     def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
         start = self._key(prefix)
@@ -213,9 +198,6 @@ class PostgresEngine:
         return found
 
 
-# The following helpers encode the arguments of holdfast's stored functions in PostgreSQL.
-
-
 def _bool(value: bool) -> bytes:
     return _TRUE if value else _FALSE
 
@@ -232,9 +214,6 @@ def _first(pair: tuple[bytes, Claim]) -> bytes:
     return pair[0]
 
 
-# The following helpers decode the results of holdfast's stored functions in PostgreSQL.
-
-
 def _none(reply: Any) -> None:
     return None
 
@@ -244,17 +223,14 @@ def _is_true(reply: bytes) -> bool:
 
 
 def _parse_enter(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
-    """Parse the reply to a request to join the queue of a lock."""
-    # The reply "C <n>" means that other clients use this lock with n permits, and we specified a different number.
+    # "C <n>" means that other clients use the capacity n.
     if reply.startswith(b"C "):
         raise rule.other_capacity(turnstile, int(reply[2:]))
-    # Only the first four fields of the reply are needed here. Any further fields tell a waiting client which PostgreSQL
-    # advisory lock to block on (see turns.sql).
+    # Any further fields are for `turns`.
     return _status(*reply.split()[:4])
 
 
 def _renew_parser(ids: Sequence[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
-    """Return a function that parses the reply to a renewal of leases."""
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         words = reply.split()
@@ -299,8 +275,7 @@ def _cell_snapshot(rows: Sequence[BinaryRow]) -> CellSnapshot:
         return CellSnapshot()
     head = rows[0]
     return CellSnapshot(
-        # The record has a main value and extra key-value entries. Each row has a key in column 3 and data in column 4.
-        # The main value's row, if any, comes first and has no key.
+        # Columns 3 and 4 have an entry's key and data. The row of the cell's value, if any, is first and has no key.
         value=head.data(4) if head.data(3) is None else None,
         version=head.number_at(0),
         token=head.number_at(1),

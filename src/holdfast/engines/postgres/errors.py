@@ -11,19 +11,13 @@ WRONG_ISOLATION = "HF001"
 """The SQLSTATE that the functions of the schema raise under any isolation level but READ COMMITTED."""
 
 ROLLED_BACK = ("40001", "40P01")
-"""The SQLSTATE codes for a serialization failure and a deadlock. The transaction was rolled
-back, and should be retried.
-"""
+"""A serialization failure and a deadlock. The call should be retried."""
 
 SCHEMA_MISSING = ("3F000", "42P01", "42883")
-"""The SQLSTATE codes for a missing schema, table or function. They mean that holdfast's schema was dropped
-after this client connected.
-"""
+"""A missing schema, table or function: the schema was dropped after this client connected."""
 
 CONNECTION_ENDED = ("57P01", "57P02", "57P03", "57P05")
-"""The SQLSTATE codes with which the server closes a connection: shutdown, crash, startup in
-progress, and idle session timeout.
-"""
+"""A shutdown, a crash, a startup in progress, and an idle session's timeout."""
 
 
 def grants(schema: str, role: str) -> str:
@@ -43,7 +37,6 @@ def create_schema(schema: str, role: str) -> str:
 
 
 def may_not_create(schema: str, role: str, database: str, text: str) -> Misuse:
-    """Return the exception for a database role that is not allowed to create holdfast's schema."""
     return Misuse(
         f"holdfast creates its schema on first use, and PostgreSQL refused that: {text}; an administrator can run "
         f'{create_schema(schema, role)} (or: GRANT CREATE ON DATABASE "{database}" TO "{role}")'
@@ -51,11 +44,7 @@ def may_not_create(schema: str, role: str, database: str, text: str) -> Misuse:
 
 
 def server_error(state: str, text: str, where: str, grant_commands: str) -> HoldfastError:
-    """Return the holdfast exception that matches a PostgreSQL error.
-
-    ``state`` is the error's SQLSTATE code, and ``text`` is its message. ``where`` is the server's address.
-    ``grant_commands`` tells the user which GRANT statements to run, and is shown only if privileges are missing.
-    """
+    """Return the exception for the SQLSTATE ``state``. ``grant_commands`` is shown if privileges are missing."""
     if state == "25006" or (state == "0A000" and "recovery" in text) or (state == "55000" and "recovery" in text):
         return read_only(where, text)
     if state == "42501":
@@ -81,7 +70,6 @@ def server_error(state: str, text: str, where: str, grant_commands: str) -> Hold
 
 
 def read_only(where: str, text: str) -> Unavailable:
-    """Return the exception for a PostgreSQL server that accepts no writes."""
     return Unavailable(
         f"PostgreSQL at {where} takes no writes ({text}): connect to the primary, or list all hosts in the "
         "URL so that holdfast can find it; if this is the primary, set default_transaction_read_only = off "
@@ -90,11 +78,7 @@ def read_only(where: str, text: str) -> Unavailable:
 
 
 def not_connected(text: str, where: str, tried_s: float) -> HoldfastError:
-    """Return the exception for a failed attempt to connect to PostgreSQL.
-
-    ``text`` is libpq's error message, and ``where`` is the server's address. ``tried_s`` is how long
-    the attempt took, in seconds.
-    """
+    """Return the exception for libpq's message ``text`` about a failed attempt to connect."""
     text = " ".join(text.split())
     if any(words in text for words in ("authentication failed", "no password supplied", "no pg_hba.conf entry")) or (
         "role" in text and "does not exist" in text
@@ -115,9 +99,6 @@ def not_connected(text: str, where: str, tried_s: float) -> HoldfastError:
 
 
 def statement_pooling(where: str) -> Unsupported:
-    """Return the exception to raise if the PostgreSQL connection pooler at ``where`` is in statement mode, which
-    does not allow transactions.
-    """
     return Unsupported(
         f"the pooler at {where} is in statement mode, which allows no transactions: connect to a database entry with "
         "pool_mode=transaction or session, or to the server itself"

@@ -35,19 +35,13 @@ STATE_NAMES = ("in_recovery", "connections", "idle_in_transaction_s", "standbys"
 
 
 class _UncheckedConnection(PostgresConnection):
-    """A connection for reading the settings of a PostgreSQL server.
-
-    Unlike an ordinary connection, it also accepts read-only servers such as standbys, and it does
-    not create holdfast's schema.
-    """
+    """A connection that also accepts a read-only server, and does not create the schema."""
 
     def _check_server(self, until: float) -> None:
         return
 
 
 class _HealthQueries:
-    """Runs SQL queries for ``holdfast doctor`` over a connection of its own."""
-
     def __init__(self, target: Postgres, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self.connection = _UncheckedConnection(target, REAL, timeout_s, None if target.make is None else target.make())
@@ -85,8 +79,7 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
         _schema(queries, target.schema, says)
         clock = clock_offset(lambda: float(queries.rows("SELECT extract(epoch FROM clock_timestamp())")[0][0]))
         trips_s = measure(lambda: queries.rows("SELECT 1"), measure_s / 2)
-        # Test for a connection pooler after the other checks. The test sends BEGIN, and a pooler that forbids
-        # transactions may then close the connection.
+        # This comes late, because a pooler that forbids transactions may close the connection at its BEGIN.
         says["pooler"] = _pooler(queries, pid)
         if says["pooler"] == "statement":
             unread["a lock's calls"] = "the pooler allows no transactions"
@@ -103,9 +96,7 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
 
 
 def access_of(pg: Any) -> ServerAccess | None:
-    """Return the host of the libpq connection ``pg``, and whether the connection is authenticated, encrypted and
-    verified. Return None if it uses a Unix socket.
-    """
+    """Describe how a libpq connection is secured. Return None if it uses a Unix socket."""
     host = pg.host.decode()
     if host.startswith(("/", "@")):
         return None
@@ -119,12 +110,7 @@ def access_of(pg: Any) -> ServerAccess | None:
 
 
 def _pooler(queries: _HealthQueries, pid: int) -> str:
-    """Detect a connection pooler such as PgBouncer, and return its mode: "none", "statement",
-    or "transaction or session".
-
-    ``queries`` runs SQL on the connection to examine. ``pid`` is the result of ``pg_backend_pid()`` on that connection.
-    """
-    # Matching process ids mean a direct connection. A pooler would report a different id to libpq.
+    """Return the pooler's mode. ``pid`` is ``pg_backend_pid()``, which differs from libpq's behind a pooler."""
     if pid == queries.connection.pg.backend_pid:
         return "none"
     try:
@@ -138,9 +124,7 @@ def _pooler(queries: _HealthQueries, pid: int) -> str:
 
 
 def _schema(queries: _HealthQueries, schema: str, says: dict[str, str]) -> None:
-    """Check whether holdfast's schema exists in the PostgreSQL database, and which privileges the current role has on
-    it. Add the findings to the dict ``says``.
-    """
+    """Put into ``says`` whether the schema exists, and which privileges the role lacks."""
     ((stands, creates),) = queries.rows(
         "SELECT EXISTS (SELECT FROM pg_catalog.pg_class JOIN pg_catalog.pg_namespace ON pg_namespace.oid = relnamespace"
         f" WHERE nspname = '{schema}' AND relname = 'meta'),"
@@ -169,9 +153,7 @@ def _schema(queries: _HealthQueries, schema: str, says: dict[str, str]) -> None:
 def _time_lock_calls(
     connection: PostgresConnection, engine: PostgresEngine, timeout_s: float, measure_s: float
 ) -> list[float]:
-    """Estimate how long the engine takes to acquire and release a free lock."""
-    # Really taking a lock would write to the database. So time two reads instead, which take about as long as
-    # acquiring and releasing a lock.
+    """Estimate the time to acquire and release a free lock by two reads, which write nothing."""
     call = engine.read("holdfast doctor", ()).body
     connection.pg.enter_pipeline_mode()
     connection.fileno = connection.pg.socket

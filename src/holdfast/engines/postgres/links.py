@@ -1,4 +1,4 @@
-"""The PostgreSQL connections of a synchronous client, shared by all its threads."""
+"""The link to PostgreSQL for threads."""
 
 from __future__ import annotations
 
@@ -21,17 +21,14 @@ from .turns import PostgresPool, TurnWait, TurnWaits
 T = TypeVar("T")
 
 MAX_CONNECTIONS = 8
-"""The maximum size of a process's connection pool.
+"""The size of a link's pool. Calls are short, and by default PostgreSQL accepts only 100 connections.
 
-A few connections are enough, because queries are short, and by default PostgreSQL accepts only 100 connections. Lease
-renewals may exceed the limit, because they must not wait.
+Renewals may exceed the limit, because they must not wait.
 """
 
 
 class PostgresLink:
-    """One client's connections to a PostgreSQL server, shared by the threads of a process."""
-
-    # Requests are sent on a pool of connections. Notifications arrive on a connection of their own.
+    """A link with a pool of connections for requests, and one connection for signals."""
 
     lifeline = None
 
@@ -78,11 +75,7 @@ class PostgresLink:
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Ask PostgreSQL for a lock by sending ``request``, and return the result. ``until`` is the deadline.
-
-        If the lock is taken, the caller will have to wait. A connection may be reserved for that wait, and
-        stored in ``turn.connection``.
-        """
+        """Enter a claim. If it has to wait, a connection may be kept for that in ``turn.connection``."""
         try:
             with (borrowed := _BorrowedConnection(self._pool, self._left_s(until))) as connection:
                 if connection.has_turns and not self._replies.begins:
@@ -97,11 +90,7 @@ class PostgresLink:
         return self._call(request, until)
 
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
-        """Send ``request``, which releases a lock, and wake the next waiting client. ``until`` is the deadline.
-
-        ``own`` must be the connection that acquired the lock. The next client is blocked on a PostgreSQL advisory lock
-        that only this connection can release.
-        """
+        """Leave, and wake the next waiter. ``own`` is the connection that holds the claim's turn lock."""
         with _BorrowedConnection(self._pool, self._left_s(until), own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], self._left_s(until))
             if not self._replies.must_resend(reply):
@@ -129,12 +118,9 @@ class PostgresLink:
         return max(0.001, until - self._system.monotonic())
 
     def _clean_up(self, connection: PostgresConnection) -> None:
-        """Delete unused database rows, if the last cleanup was some time ago."""
         call = self._cleanup.due()
         if call is not None and not connection.closed:
             self._cleanup.note(connection.exchange([call], TIMEOUT_S, self._replies.begins)[0])
-
-    # The following methods set up notifications about changes to locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._pool.closed:
@@ -149,10 +135,7 @@ class PostgresLink:
         self._signals.unwatch(self._channel_of(turnstile))
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """Return whether this client's connections go through a pooler such as PgBouncer.
-
-        A pooler can break LISTEN. To let the caller test that, send a NOTIFY on ``channel`` if one is given.
-        """
+        """Implement `listener.Probe`."""
         until = self._system.monotonic() + timeout_s
         with _BorrowedConnection(self._pool, self._left_s(until)) as connection:
             if channel is not None:
@@ -168,7 +151,6 @@ class PostgresLink:
         self._turns.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         for connection in self._pool:
             if not connection.closed:
                 abandon(connection)
@@ -178,9 +160,10 @@ class PostgresLink:
 
 
 class _BorrowedConnection:
-    """A context manager that takes a connection from a pool and gives it back."""
+    """A context manager that takes a connection from a pool and gives it back.
 
-    # After an exception such as KeyboardInterrupt, the connection is closed, since a result may still arrive on it.
+    After an exception such as KeyboardInterrupt, the connection is closed, since a result may still arrive on it.
+    """
 
     __slots__ = ("_connection", "_pool", "_taken", "_timeout_s", "_waits", "is_kept")
 
@@ -189,11 +172,7 @@ class _BorrowedConnection:
     ) -> None:
         self._pool, self._timeout_s, self._taken, self._waits = pool, timeout_s, taken, waits
         self.is_kept = False
-        """Whether the borrower keeps the connection when this context manager exits.
-
-        By default, the connection goes back to the pool. A borrower that sets this flag must
-        return the connection itself.
-        """
+        """Whether the borrower keeps the connection, and gives it back itself."""
 
     def __enter__(self) -> PostgresConnection:
         self._connection = self._taken or self._pool.take(self._timeout_s, waits=self._waits)
@@ -207,10 +186,7 @@ class _BorrowedConnection:
 
 
 def connect_for_calls(target: Postgres, system: System, until: float, made: Any = None) -> PostgresConnection:
-    """Return a PostgreSQL connection that is ready for lock requests. ``until`` is the deadline for connecting.
-
-    ``made`` is an existing psycopg connection to use. If it is None, open a new one.
-    """
+    """Return a prepared connection by the time ``until``. ``made`` is a psycopg connection to take over."""
     if made is None and target.make is not None:
         if target.is_asynchronous:
             raise Misuse(

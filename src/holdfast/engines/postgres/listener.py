@@ -1,8 +1,4 @@
-"""Receiving PostgreSQL notifications (LISTEN/NOTIFY) on a dedicated connection.
-
-A background thread reads the notifications. It pings the server when the connection is quiet, and
-reconnects after a failure.
-"""
+"""Receiving signals by LISTEN/NOTIFY, in a thread that pings a quiet connection and reopens a lost one."""
 
 from __future__ import annotations
 
@@ -23,40 +19,33 @@ from .target import Postgres
 log = get_logger("holdfast.postgres")
 
 PING_S = 5.0
-"""After this many seconds without a notification, the listener tests its connection with a query. This is also
-the timeout of that query.
-"""
+"""After this long without data, the listener tests its connection with a query that has the same timeout."""
 
 CONNECT_S = 5.0
 """How long one attempt to reconnect may take."""
 
 Probe = Callable[[str | None, float], bool]
-"""The type of a function ``probe(channel, timeout_s)`` that runs two tests on a client's connection to PostgreSQL.
+"""``probe(channel, timeout_s)`` returns whether the client's calls go through a pooler, which can break LISTEN.
 
-It returns whether the connection goes through a pooler such as PgBouncer. If ``channel`` is not None, it also sends a
-test notification there, so that the caller can check that notifications arrive.
+If ``channel`` is given, it also sends a test notification there.
 """
 
 _KINDS = {"a": (model.ADMITTED,), "b": (model.WANTED, model.ADMITTED), "c": (model.CHECK,), "w": (model.WANTED,)}
 
 
 def signals_of(payload: str, address: str | None) -> list[Signal]:
-    """Parse the ``payload`` of a PostgreSQL NOTIFY message into a list of lock notifications, such
-    as "the lock was granted".
-    """
-    # `address` tells which NOTIFY channel the message came from. For a channel that reports changes to one lock, it is
-    # that lock's name. For the channel that carries messages to this client alone, it is ''.
+    """Return the signals in a notification. ``address`` is set if it came on the channel of a turnstile."""
     if address:
         return [Signal(model.CHANGED, address)]
     try:
         key = bytes.fromhex(payload[1:]).decode()
-    except ValueError:  # The payload is not in holdfast's format, so some other program sent this notification.
+    except ValueError:  # another program sent this
         return []
     return [Signal(kind, key) for kind in _KINDS.get(payload[:1], ())]
 
 
 class PostgresListener:
-    """Receives a client's notifications from PostgreSQL, in a thread with a connection of its own."""
+    """A thread that receives a client's signals on a connection of its own."""
 
     def __init__(self, target: Postgres, system: System, inbox: str) -> None:
         self._system = system
@@ -67,8 +56,7 @@ class PostgresListener:
         self.connected = system.event()
         self._connection: PostgresConnection | None = None
         self._inbox = inbox
-        # Maps each LISTEN channel to the name of the lock that it reports on. The client's private channel is not about
-        # one particular lock, so it maps to "".
+        # By channel, the address of its turnstile, or "" for the inbox.
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
         self._changed = system.condition()
@@ -81,14 +69,8 @@ class PostgresListener:
     def channel(self) -> str:
         return f"holdfast_{self._inbox}"
 
-    # The following methods are called by the client's other threads, not by the listener's own thread.
-
     def start(self, probe: Probe, timeout_s: float) -> None:
-        """Connect to PostgreSQL, and start the thread that receives notifications.
-
-        The user may have set ``listen_url=``, so that notifications use a different URL than queries. In that case,
-        call ``probe`` to send a test notification. Raise `Misuse` if it does not arrive within ``timeout_s`` seconds.
-        """
+        """Connect, and start the thread. With ``listen_url=``, raise `Misuse` unless a probe arrives in time."""
         until = self._system.monotonic() + timeout_s
         self._connect(until)
         self._thread.start()
@@ -102,11 +84,7 @@ class PostgresListener:
                 )
 
     def add(self, channel: str, address: str, timeout_s: float) -> None:
-        """Subscribe to the PostgreSQL notification channel ``channel``, and wait until the server confirms it.
-
-        ``address`` names the lock or group whose changes the channel reports. Raises `Unavailable` if there is no
-        confirmation within ``timeout_s`` seconds.
-        """
+        """Listen on a turnstile's channel. Raises `Unavailable` if the server does not confirm that in time."""
         with self._changed:
             self._channels[channel] = address
         self._wake.wake()
@@ -117,7 +95,6 @@ class PostgresListener:
                 )
 
     def remove(self, channel: str) -> None:
-        """Stop receiving notifications on a PostgreSQL channel."""
         with self._changed:
             self._channels.pop(channel, None)
         self._wake.wake()
@@ -131,12 +108,9 @@ class PostgresListener:
             self._close_sockets()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         if self._connection is not None and not self._connection.closed:
             abandon(self._connection)
         self._wake.close()
-
-    # The following methods run in the listener's background thread. `_connect` is also called from `start`.
 
     def _connect(self, until: float) -> None:
         target = self.target.listener
@@ -200,7 +174,7 @@ class PostgresListener:
         self._close_sockets()
 
     def _receive(self) -> None:
-        """Receive notifications until the client is closed. Raise an exception if the connection is lost."""
+        """Receive signals until the listener is closed. Raises if the connection is lost."""
         connection = self._connection
         assert connection is not None
         pg = connection.pg

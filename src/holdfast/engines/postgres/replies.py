@@ -1,8 +1,4 @@
-"""Handling PostgreSQL's replies, for both the synchronous and the asyncio client.
-
-Each reply is either parsed into a result or turned into an exception. Some errors cause the
-query to be sent again instead.
-"""
+"""Turning PostgreSQL's replies into results or exceptions, and deciding what to send again. No I/O."""
 
 from __future__ import annotations
 
@@ -18,24 +14,20 @@ from .schema import rows_of
 T = TypeVar("T")
 
 ATTEMPTS = 5
-"""The maximum number of attempts for a call that PostgreSQL rolls back because of a deadlock
-or a serialization failure.
-"""
+"""How often a call is tried that is rolled back for a deadlock or a serialization failure."""
 
 
 class PostgresReplies:
-    """Parses the results of PostgreSQL queries, and decides when to retry a query, for example after a deadlock."""
+    """The parser of a link's replies."""
 
     def __init__(self) -> None:
         self.begins = False
-        """Whether to wrap each call in an explicit transaction, in order to set its isolation level to READ COMMITTED.
+        """Whether each call needs an explicit READ COMMITTED transaction, which is slower.
 
-        That is slower, so it is turned on only when needed. It is needed behind a connection pooler whose sessions
-        default to another level. Those sessions are shared, so holdfast must not change their default.
+        This is turned on behind a pooler whose sessions default to another level, since they must not be changed.
         """
 
     def parse(self, request: Request[T], reply: Any, connection: PostgresConnection) -> T:
-        """Return the parsed result of a request to PostgreSQL, or raise the exception for its error."""
         if isinstance(reply, Exception):
             raise reply
         if reply.status == ERROR:
@@ -45,7 +37,7 @@ class PostgresReplies:
         return request.parse(reply.get_value(0, 0))
 
     def must_resend(self, reply: Any) -> bool:
-        """Return whether ``reply`` shows that PostgreSQL rolled back a call, which therefore has to be sent again."""
+        """Return whether the call was rolled back and has to be sent again."""
         if isinstance(reply, Exception) or reply.status != ERROR:
             return False
         state = (reply.error_field(SQLSTATE) or b"").decode()
@@ -57,9 +49,7 @@ class PostgresReplies:
     def call_many(
         self, requests: Sequence[Request[Any]], connection: PostgresConnection
     ) -> Generator[Sequence[Call], list[Any], list[Any]]:
-        """Run several requests at once. Return a result or an exception for each of them."""
-        # This generator does no I/O itself. It yields lists of SQL calls; its caller executes them, and passes the
-        # replies back in with the generator's `send()`.
+        """Yield the calls of several requests, and return a result or an exception for each."""
         calls: list[Call] = [request.body for request in requests]
         replies = yield calls
         again = [number for number, reply in enumerate(replies) if self.must_resend(reply)]

@@ -1,7 +1,4 @@
-"""The SQL that creates holdfast's PostgreSQL schema, and the statements that call its stored functions.
-
-This module also handles PostgreSQL's binary format for the parameters and results of those statements.
-"""
+"""The SQL that creates the schema, the statements that call its functions, and their binary format."""
 
 from __future__ import annotations
 
@@ -22,10 +19,10 @@ BINARY = (BYTEA, BYTEAS, INT8S, TEXTS)
 
 
 class Statement:
-    """An SQL statement with parameters, or a call of a stored function."""
+    """An SQL statement, or without ``sql`` a call of the stored function ``name``.
 
-    # In `sql`, the placeholder @schema@ is replaced by the name of holdfast's database schema. If `rows` is true, the
-    # statement returns a list of rows, otherwise a single value.
+    In ``sql``, @schema@ stands for the schema. With ``rows``, it returns a list of rows instead of a single value.
+    """
 
     __slots__ = ("formats", "name", "result_format", "rows", "sql", "types")
 
@@ -38,7 +35,6 @@ class Statement:
         self.sql = sql
 
     def text(self, schema: str) -> bytes:
-        """Return the SQL text, with the name of the database schema inserted."""
         if self.sql:
             return self.sql.replace("@schema@", f'"{schema}"').encode()
         marks = ",".join(f"${number}" for number in range(1, len(self.types) + 1))
@@ -60,11 +56,7 @@ PAGE = Statement(
     FROM (SELECT * FROM @schema@.turnstile WHERE address > $1 AND address < $2 ORDER BY address LIMIT $3) t,
       @schema@.now_us() now_us ORDER BY address""",
 )
-"""The query for one page of a list of locks. It returns up to $3 locks, sorted by name, starting after the
-name $1 and ending before $2.
-
-The last column says whether any client currently holds or waits for the lock.
-"""
+"""Up to $3 turnstiles between the addresses $1 and $2. The last column says whether one has a live claim."""
 OPEN = Statement("open", (BYTEA, BYTEA, INT8, BYTEA, INT8), rows=True)
 PUT = Statement(
     "put", (BYTEA, BYTEA, INT8, BYTEA, INT8, INT8, BYTEA, BYTEA, TEXTS, BYTEAS, BYTEAS), rows=True
@@ -77,12 +69,7 @@ READ_ENTRIES = Statement(
     sql="SELECT c.version, c.token, c.claim, e.key, e.value FROM @schema@.cell c"
     " LEFT JOIN @schema@.entry e ON e.cell = c.id AND ($2 OR e.key = ANY ($3)) WHERE c.name = $1",
 )
-"""The query that reads only the key-value entries of a stored record. It skips the record's main value,
-unlike the statement `READ`.
-
-There is one row per entry. Each row starts with the record's version, its writer's fencing token, and the id of
-that writer's lock request.
-"""
+"""Like `READ` without the value: one row for each entry, which starts with the cell's version, token and claim."""
 DROP = Statement("drop", (BYTEA,))
 PING = Statement("now_us", ())
 NOTIFY = Statement("notify", (TEXT, TEXT), sql="SELECT pg_catalog.pg_notify($1, $2)")
@@ -93,11 +80,7 @@ AWAIT_TURN = Statement("await_turn", (BYTEA, TEXT))
 PASS_ON = Statement("pass_on", (BYTEA, BYTEA, BOOL, INT8, INT8, INT8))
 UNLOCK = Statement("unlock", (INT8, INT8), sql="SELECT pg_catalog.pg_advisory_unlock($2 # ($1 << 51))")
 TURNS = (ENTER_IN_TURN, AWAIT_TURN, PASS_ON)
-"""The statements that let a waiter block on a PostgreSQL advisory lock until the client ahead of it
-leaves the queue. See turns.sql.
-
-A schema that the first version of holdfast created lacks the functions that they call, until `extension` upgrades it.
-"""
+"""The statements of turns.sql. A schema of the first version lacks their functions until `extension` upgrades it."""
 
 
 def array(element: int, values: Sequence[bytes]) -> bytes:
@@ -115,8 +98,6 @@ def int8s(values: Sequence[int]) -> bytes:
 
 
 class BinaryRow(NamedTuple):
-    """One row of a PostgreSQL query result in binary format, with methods that decode its columns."""
-
     result: Any
     number: int
 
@@ -143,7 +124,6 @@ LOCK_KEY = 0x686F6C6466617374  # "holdfast" in ASCII
 
 
 def _text(name: str) -> str:
-    """Return the text of an SQL file."""
     return resources.files(__name__.rpartition(".")[0]).joinpath(name).read_text("utf-8")
 
 
@@ -151,7 +131,6 @@ _TABLES_AND_FUNCTIONS = "\n".join(map(_text, ("turnstile.sql", "admission.sql", 
 
 
 def script(schema: str) -> bytes:
-    """Return the SQL commands that create holdfast's tables and functions."""
     quoted = f'"{schema}"'
     meta = f"CREATE TABLE {quoted}.meta (version integer NOT NULL);\nINSERT INTO {quoted}.meta VALUES ({LAYOUT});"
     return f"{_TABLES_AND_FUNCTIONS}\n{meta}".replace("@schema@", quoted).encode()
@@ -179,12 +158,11 @@ def _has_sizes(schema: str) -> str:
 
 
 def extension(schema: str) -> str:
-    """Return an SQL script that adds the columns and functions that ``schema`` lacks.
+    """Return the SQL that adds the columns and functions that an older ``schema`` lacks.
 
-    The script upgrades a schema created by an older version of holdfast. It leaves an up-to-date schema unchanged.
+    The upgrade is skipped if the role does not own the schema, or a table stays locked for 500 ms. Waiting longer could
+    make PostgreSQL detect a deadlock and abort another client's transaction.
     """
-    # This upgrade is optional. It is skipped if our database role does not own the schema, or if a table stays locked
-    # for 500 ms. Waiting longer could make PostgreSQL detect a deadlock and abort another client's transaction.
     return f"""DO $extension$ BEGIN
   PERFORM pg_catalog.set_config('lock_timeout', '500ms', true);
   PERFORM pg_catalog.pg_advisory_xact_lock({LOCK_KEY});

@@ -14,10 +14,7 @@ log = get_logger("holdfast.postgres")
 
 
 class SharedPostgresConnection:
-    """A connection to a PostgreSQL server, shared by all tasks of an event loop."""
-
-    # If a task is cancelled while it waits for the result of its query, that result is discarded when it arrives. The
-    # other tasks on the connection are not affected.
+    """A connection that all tasks share. The result of a cancelled task's call is discarded when it arrives."""
 
     def __init__(self, connection: PostgresConnection) -> None:
         self.connection = connection
@@ -31,11 +28,7 @@ class SharedPostgresConnection:
         return self.connection.closed
 
     async def exchange(self, calls: Sequence[Call], timeout_s: float, begins: bool) -> list[Any]:
-        """Send several SQL calls in one pipeline, and return a list of their results.
-
-        If a result does not arrive within ``timeout_s`` seconds, the list has an exception object in its place. If
-        ``begins`` is true, each call is wrapped in an explicit READ COMMITTED transaction.
-        """
+        """Pipeline ``calls`` by `PostgresConnection.send`, and return a result or an exception for each."""
         if self.closed:
             lost = Unavailable(f"the connection to PostgreSQL at {self.connection.where} was lost before this call")
             return [lost] * len(calls)
@@ -80,9 +73,6 @@ class SharedPostgresConnection:
             self._fail(error)
 
     def _expire(self, futures: Sequence[asyncio.Future[Any]], sent_at: float, timeout_s: float) -> None:
-        """Time out the PostgreSQL queries in ``futures`` that have no result yet, by giving them an
-        `OutcomeUnknown` error as their result.
-        """
         unknown = self.connection.unknown_outcome(f"no reply within {timeout_s:.1f} s")
         for future in futures:
             if not future.done():
@@ -92,10 +82,7 @@ class SharedPostgresConnection:
             self._fail(unknown)
 
     def _fail(self, error: OutcomeUnknown, unsent: Sequence[asyncio.Future[Any]] = ()) -> None:
-        """Close the connection because of ``error``, and pass that error to every task that is waiting for a result.
-
-        ``unsent`` holds the futures of calls that have not been sent yet. They get the error, too.
-        """
+        """Close the connection, and give ``error`` to all unanswered calls and to ``unsent``."""
         log.info("the connection to PostgreSQL at %s is closed: %s", self.connection.where, error)
         self.close()
         futures = [*self.connection.waiters, *unsent]

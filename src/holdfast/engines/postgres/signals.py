@@ -1,4 +1,4 @@
-"""How a client receives notifications: on a listening connection or, where a pooler prevents that, by polling."""
+"""How a client receives signals: on a listening connection or, where a pooler prevents that, by polling."""
 
 from __future__ import annotations
 
@@ -16,14 +16,11 @@ from .system import System
 from .target import Postgres
 
 POLL_S = 0.2
-"""How often a client checks the locks for which it waits, if it gets no notifications."""
+"""How often a client without signals checks its claims."""
 
 
 class SignalPoller:
-    """A background thread that stands in for PostgreSQL notifications (LISTEN/NOTIFY) when they cannot reach a client.
-
-    Several times a second, it makes the client ask the server whether its locks have been granted or lost.
-    """
+    """A thread that stands in for signals by calling ``resync`` every `POLL_S`."""
 
     def __init__(self, system: System, resync: Callable[[], None]) -> None:
         self.resync = resync
@@ -39,32 +36,21 @@ class SignalPoller:
 
 
 class SignalSource:
-    """A client's source of notifications about changes to its locks. It uses PostgreSQL's LISTEN/NOTIFY where
-    possible, and polling otherwise.
-    """
-
-    # Polling is needed if the client can reach PostgreSQL only through a connection pooler that does
-    # not forward NOTIFY messages.
+    """A client's source of signals: a listener or a poller."""
 
     def __init__(self, target: Postgres, system: System, inbox: str, probe: Probe) -> None:
         self._system = system
         self._target = target
         self._inbox = inbox
         self._probe = probe
-        # Never take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
-        # takes the mutex to `in_own_thread`, which runs it in a helper thread.
+        # Take this only through `in_own_thread`: in the main thread, a signal handler could deadlock on it.
         self._lock = system.lock()
         self._listener: PostgresListener | None = None
         self._poller: SignalPoller | None = None
-        # With the option `ends_with_connection`, a client loses its locks when its LISTEN connection breaks. This set
-        # holds the ids of the lock requests that would be affected.
+        # With `ends_with_connection`, the ids of the claims that end when the listener's connection breaks.
         self._tied: set[str] = set()
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Start to receive notifications about locks, and pass them to ``deliver``.
-
-        The callback ``resync`` is called whenever notifications may have been missed.
-        """
         if self.replace_callbacks(deliver, resync):
             return False
         return self._system.in_own_thread(functools.partial(self._listen, deliver, resync, timeout_s))
@@ -81,9 +67,7 @@ class SignalSource:
             return True
 
     def replace_callbacks(self, deliver: Deliver, resync: Callable[[], None]) -> bool:
-        """Replace the callbacks of a running listener: ``deliver`` gets each notification, and ``resync`` is called
-        when some may have been missed. Return False if nothing is listening yet.
-        """
+        """Replace the callbacks. Return False if nothing is listening yet."""
         if self._poller is not None:
             self._poller.resync = resync
             return True
@@ -94,15 +78,10 @@ class SignalSource:
         return True
 
     def _has_to_poll(self, timeout_s: float) -> bool:
-        """Return whether this client must poll, because PostgreSQL notifications cannot reach it.
-
-        That is the case if all its connections go through a pooler such as PgBouncer, which does not reliably forward
-        notifications. The test for a pooler may take up to ``timeout_s`` seconds.
-        """
+        """Return whether all connections go through a pooler, which does not reliably forward notifications."""
         return not self._target.listens_elsewhere and self._probe(None, timeout_s)
 
     def _connected(self, timeout_s: float) -> PostgresListener:
-        """Return the connection that receives notifications. Open it if necessary."""
         if self._listener is None:
             listener = PostgresListener(self._target, self._system, self._inbox)
             try:
@@ -116,8 +95,7 @@ class SignalSource:
 
     @contextlib.contextmanager
     def _connecting(self, timeout_s: float) -> Generator[float]:
-        """A context manager that lets one thread at a time connect to the server."""
-        # The `with` block receives the number of seconds that are left of `timeout_s`.
+        """Let one thread at a time connect. Yield what is left of ``timeout_s``."""
         until = self._system.monotonic() + timeout_s
         if not self._lock.acquire(timeout=timeout_s):
             raise Unavailable(
@@ -130,9 +108,7 @@ class SignalSource:
             self._lock.release()
 
     def watch(self, channel: str, address: str, timeout_s: float) -> None:
-        """Subscribe to the PostgreSQL notification ``channel``, so that this client is told whenever a client joins or
-        leaves the lock queue at ``address``.
-        """
+        """Subscribe to a turnstile's changes."""
         if self._poller is not None:
             return
         if self._listener is None:
@@ -143,19 +119,12 @@ class SignalSource:
         if self._listener is not None:
             self._listener.remove(channel)
 
-    # The following methods implement the option ``ends_with_connection``, with which this client's locks are released
-    # when its LISTEN connection closes.
-
     @property
     def is_connected(self) -> bool:
         return self._listener is not None and self._listener.connected.is_set()
 
     def tie(self, timeout_s: float) -> None:
-        """Make sure that the PostgreSQL connection on which this client receives notifications is open and ready.
-
-        With the option ``ends_with_connection``, the client's leases are tied to this
-        connection: they end when it does.
-        """
+        """Make sure that the listener is connected, since with ``ends_with_connection`` the leases end with it."""
         self._system.in_own_thread(functools.partial(self._tie, timeout_s))
 
     def _tie(self, timeout_s: float) -> None:
@@ -167,10 +136,7 @@ class SignalSource:
                 )
 
     def note(self, request: Request[Any], outcome: Any) -> None:
-        """Update the set of locks that this client would lose if its PostgreSQL connection broke.
-
-        ``request`` has just finished with ``outcome``. Do nothing unless the option ``ends_with_connection`` is on.
-        """
+        """Update the tied claims after ``request`` has finished with ``outcome``."""
         if self._target.ends_with_connection and request.op in ("enter", "leave"):
             claim = request.body[1][1].decode()
             if request.op == "enter" and outcome.state in (State.ADMITTED, State.WAITING):
@@ -179,9 +145,6 @@ class SignalSource:
                 self._tied.discard(claim)
 
     def _report_unsure_claims(self) -> None:
-        """Warn the client that its leases may have ended, because the database connection that
-        they are tied to was lost.
-        """
         if self._listener is not None and self._listener.deliver is not None:
             for claim in list(self._tied):
                 self._listener.deliver(Signal(model.UNSURE, claim))
@@ -193,6 +156,5 @@ class SignalSource:
             self._poller.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
         if self._listener is not None:
             self._listener.abandon()

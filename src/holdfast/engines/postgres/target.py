@@ -80,7 +80,7 @@ class Postgres:
         self.listener = self if listen_url is None else Postgres(listen_url, schema=schema)
         self.listens_elsewhere = listen_url is not None
         self.polls = False
-        """Set once it is known that notifications cannot arrive, so that waiting clients check their locks often."""
+        """Set once it is known that signals cannot arrive, so that waiters poll."""
 
     @property
     def is_asynchronous(self) -> bool:
@@ -88,11 +88,7 @@ class Postgres:
 
     @property
     def hosts(self) -> list[str]:
-        """The PostgreSQL hosts that libpq would connect to, taken from the URL, the environment
-        variables or a service file.
-
-        A directory path or an empty string stands for a Unix socket on this machine.
-        """
+        """The hosts from the URL, the environment or a service file. A directory or "" means a Unix socket."""
         defaults = psycopg.pq.Conninfo.get_defaults()
         params: dict[str, Any] = {option.keyword.decode(): (option.val or b"").decode() for option in defaults}
         params |= self._conninfo()
@@ -120,10 +116,7 @@ class Postgres:
 
 
 def parse_url(url: str) -> dict[str, Any]:
-    """Parse a postgresql:// URL into a dict of connection settings.
-
-    Raise `Misuse` if it is not valid, for example because special characters in the password are not quoted.
-    """
+    """Parse a postgresql:// URL into connection settings. Raises `Misuse` if it is not valid."""
     try:
         params = conninfo_to_dict(url)
     except psycopg.Error as error:
@@ -143,20 +136,16 @@ _ESCAPING_HINT = "in a password, the characters / ? # @ : [ ] % must be written 
 
 
 def _split_options(url: str) -> tuple[str, dict[str, str]]:
-    """Remove holdfast's own options, such as ``schema=``, from a PostgreSQL URL.
-
-    Return the remaining URL and a dict of the removed options.
-    """
+    """Return the URL without holdfast's own options, and those options."""
     login = re.match(r"\w*://[^@/]*@", url)  # In this part of the URL, libpq treats a ? as a part of the password.
     base, mark, query = url[login.end() if login else 0 :].partition("?")
     if not mark:
         return url, {}
-    # This is called only to reject an option with two different values; libpq would silently use the last one.
+    # This only rejects an option with two different values; libpq would silently use the last one.
     parse_options(query)
     base = (login[0] if login else "") + base
     options: dict[str, str] = {}
-    # `rest` collects the URL options that are meant for libpq. They are passed on without percent-decoding, because
-    # libpq's rules for % are stricter than Python's.
+    # The options for libpq are not percent-decoded, because its rules for % are stricter than Python's.
     rest: list[str] = []
     for pair in filter(None, query.split("&")):
         name, _, value = pair.partition("=")
@@ -207,7 +196,7 @@ def _where(params: Mapping[str, Any]) -> str:
 def _identity(params: Mapping[str, Any], source: Any) -> str:
     """Return a text that identifies a PostgreSQL database and is the same for all clients."""
     if not params and not isinstance(source, str):
-        # The user gave only a function that opens connections, so the database is unknown. Use a random identity.
+        # The settings come from a function, so the database is unknown.
         return f"postgres:{secrets.token_hex(8)}"
     where = _where(params)
     hosts = [place.rpartition(":")[0] for place in where.split(",")]

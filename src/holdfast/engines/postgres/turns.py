@@ -1,10 +1,8 @@
-"""Waiting for a lock on PostgreSQL in such a way that a release wakes only the next client in the queue.
+"""Waiting on PostgreSQL in such a way that a release wakes only the next claim.
 
-Each queued client holds a PostgreSQL advisory lock, called its turn lock. The client behind it blocks on that advisory
-lock. The file turns.sql has the details.
-
-The blocking query is run by the thread that wants the lock, with no background thread involved. Only one thread per
-client can wait this way at a time. Its other threads are woken through LISTEN/NOTIFY.
+Each claim holds an advisory lock, its turn lock, on which the claim behind it blocks (see turns.sql). The waiting
+thread runs the blocking query itself. Only one thread of a client can wait this way at a time; the others are woken
+through LISTEN/NOTIFY.
 """
 
 from __future__ import annotations
@@ -21,28 +19,22 @@ from .schema import AWAIT_TURN, ENTER_IN_TURN, PASS_ON, UNLOCK
 from .system import System
 
 WAIT_S = 0.9
-"""The longest time, in seconds, that a waiting client blocks on a PostgreSQL advisory lock. It then goes on
-waiting through LISTEN/NOTIFY.
+"""How long a waiter blocks on a turn lock before it goes on through LISTEN/NOTIFY.
 
-The time is short because a blocked query keeps PostgreSQL from removing dead rows. The server may also log any
-lock wait that exceeds 1 s.
+A blocked query keeps PostgreSQL from removing dead rows, and the server may log any wait that exceeds 1 s.
 """
 
 UNLOCK_S = 1.0
-"""The timeout, in seconds, for the query that releases a PostgreSQL advisory lock."""
+"""The timeout for releasing a turn lock."""
 
 _SIGNALS = {b"a": (model.ADMITTED,), b"b": (model.WANTED, model.ADMITTED)}
 
 
 class PostgresPool(ConnectionPool[PostgresConnection]):
-    """A pool of connections to PostgreSQL, from which a thread can also take one specific
-    connection rather than any idle one.
-    """
+    """A pool from which a thread can also take one particular connection."""
 
     def take_idle(self, connection: PostgresConnection) -> bool:
-        """Take ``connection`` out of the pool for the caller's use. Return False if it is already
-        in use or has been closed.
-        """
+        """Take ``connection`` out of the pool. Return False if it is in use or closed."""
         try:
             self.idle.remove(connection)
         except (ValueError, IndexError):
@@ -56,11 +48,7 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
 
 
 def release_turn_lock(connection: PostgresConnection) -> Call:
-    """Mark ``connection`` as no longer holding its PostgreSQL advisory lock. Return the SQL statement and parameters
-    that really release that lock.
-
-    This function sends nothing, so the caller must send the statement.
-    """
+    """Forget the connection's turn lock, and return the call that the caller must send to release it."""
     lock = connection.turn
     assert lock is not None
     connection.turn, connection.must_release_turn = None, False
@@ -68,10 +56,7 @@ def release_turn_lock(connection: PostgresConnection) -> Call:
 
 
 class TurnWait:
-    """The state of one thread while it waits in a lock's queue.
-
-    The thread blocks on a PostgreSQL advisory lock, which the client ahead of it holds until it leaves the queue.
-    """
+    """The state of a thread that blocks on the turn lock of the claim ahead."""
 
     __slots__ = ("claim", "connection", "reader", "thread")
 
@@ -81,33 +66,24 @@ class TurnWait:
         self.connection: PostgresConnection | None = None
         """The connection whose query blocks until this thread's turn comes. It is kept out of the pool meanwhile."""
         self.reader: object = None
-        """The object through which this thread receives notifications about the lock. It is None until
-        the thread starts to wait.
-        """
+        """The reader given to `TurnWaits.begin`, or None until the thread starts to wait."""
 
 
 class TurnWaits:
-    """Lets a thread wait for a distributed lock by running a PostgreSQL query that blocks until its turn comes.
-
-    A release thus wakes only the next client in line.
-    """
+    """A link's waits on turn locks. It implements `SignalReading`."""
 
     def __init__(self, pool: PostgresPool, system: System) -> None:
         self._system = system
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # The state of the one thread that is currently blocked in PostgreSQL waiting for a lock, if any. This is a dict
-        # with the single key "", so that a thread can claim the spot atomically with `setdefault`.
+        # The one wait, if any, under the key "". It is a dict so that `setdefault` can take the place atomically.
         self._turns: dict[str, TurnWait] = {}
         self._threads = system.thread_local()
-        # The id of the thread that is currently running the callback `self.deliver`, or 0 if none is.
+        # The id of the thread that is running `deliver`, or 0.
         self._delivering = 0
-        # These connections are busy with an abandoned query: it is still waiting for an advisory lock on the server,
-        # although the client has given up. Each maps to the time by which its reply must have come.
+        # The connections whose abandoned query is still blocked, with the time by which its reply must have come.
         self._busy: dict[PostgresConnection, float] = {}
         self._wake = system.wake_socket()
-
-    # The following methods are used when a thread joins the queue of a lock.
 
     def offer(self, call: Call, timeout_s: float) -> TurnWait | None:
         if self._turns or timeout_s < WAIT_S or not getattr(self._threads, "waits", False):
@@ -116,8 +92,7 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # Do not use a blocking query to wait for a semaphore. The query watches only one other client, but any
-            # holder may free a permit. Even a one-permit semaphore may grow later.
+            # The query watches only one other claim, but any holder may free a permit, and a capacity of 1 may grow.
             return None
         turn = TurnWait(self._system.thread_id())
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -126,14 +101,11 @@ class TurnWaits:
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
-            # We allow each connection only one PostgreSQL advisory lock, so release the one left from an earlier
-            # request. That is safe: we use advisory locks only as wake-up signals, not for mutual exclusion.
+            # A connection has only one turn lock. Releasing the old one is safe, since it only serves as a signal.
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
-            # We have already sent the query that waits for the lock, but it turns out that there is nothing to wait
-            # for. Discard that query's result. Otherwise a later wait on this connection would read it, and could
-            # wrongly conclude that it has the lock.
+            # There is nothing to wait for, but the query was sent. A later wait could take its result for an admission.
             connection.finish(UNLOCK_S)
         return reply
 
@@ -155,14 +127,11 @@ class TurnWaits:
                 if self._pool.closed:
                     self._discard_busy()
 
-    # The following methods are used when this client leaves a lock's queue.
-
     def take_holder(self, call: Call) -> PostgresConnection | None:
         claim = call[1][1]
         turn = self._turns.get("")
         if turn is not None and turn.claim == claim and turn.reader is None:
-            # This client is giving up its lock request before any thread has begun to wait for the lock. Normally the
-            # waiting thread cleans up afterwards. There is none, so clean up here.
+            # No thread has begun to wait, so none will clean up.
             self.forget(turn)
         for connection in self._pool:
             if connection.turn is not None and connection.turn.claim == claim:
@@ -176,9 +145,6 @@ class TurnWaits:
         assert lock is not None
         connection.turn = None
         return PASS_ON, (*call[1], lock.queue, lock.token)
-
-    # The next four methods let a thread read its "lock granted" reply directly from the PostgreSQL connection. They
-    # implement the interface `SignalReading`.
 
     def begin(self, reader: object) -> bool:
         self._threads.waits = True
@@ -213,8 +179,6 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # Our blocking query for the lock has returned. If the lock was granted, tell the waiting thread so.
-            # Otherwise send it `NUDGE`, which makes it ask the server again.
             self._delivering = self._system.thread_id()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
@@ -223,15 +187,10 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # The thread that waits for a lock may itself call this method, from a callback. It is awake
-        # then, so it needs no wake-up.
+        # The waiting thread is awake if it calls this from `deliver`.
         if self._system.thread_id() != self._delivering:
-            # Wake the thread that waits for a lock, by writing to a socket that it watches. Do so even from a signal
-            # handler in that thread, because Python resumes the wait when the handler returns.
+            # This is needed even in a signal handler of that thread, because Python resumes the wait afterwards.
             self._wake.wake()
-
-    # When a client gives up waiting for a lock, its query may still be blocked on the server. The connection counts as
-    # "busy" until that query returns, and cannot be reused.
 
     @property
     def is_busy(self) -> bool:
@@ -266,9 +225,7 @@ class TurnWaits:
 
 
 def _waits_for_turn(reply: bytes) -> bool:
-    """Return whether ``reply``, PostgreSQL's answer to a lock request, tells this client to block until the client
-    ahead of it leaves the queue.
-    """
+    """Return whether the reply to an enter tells the client to block on the claim ahead."""
     return reply.split()[5:] not in ([], [b"0"])
 
 
