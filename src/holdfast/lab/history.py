@@ -1,5 +1,4 @@
-"""Writes and reads the history of a test: a log of what each process did and saw. Each line is
-one event, as a JSON object.
+"""Writes and reads the history of a test: what each process did and saw, as one JSON object per line.
 
 Every event has the fields ``at`` (its time in seconds) and ``what`` (its kind). `KINDS` lists the other required fields
 of each kind, and more are allowed. All times come from one clock: the machine's, or the simulator's virtual one.
@@ -8,21 +7,20 @@ The following events describe one acquisition of a lock. Semaphores, leaderships
 field ``key`` is the lock's name, and ``id`` is unique to the acquisition.
 
 * ``ask``: a process requests the lock. ``weight`` is the number of permits, 1 by default.
-* ``queued``: the server has confirmed that the request waits in the lock's queue, with the fencing token ``token``.
+* ``queued``: the engine has confirmed that the claim waits, with the token ``token``.
 * ``gave_up``: the process stopped waiting.
 * ``own``: the process has the lock. This is written after the acquire call has returned. ``token`` is the fencing
-  token, if any, and ``until`` is when the lease ends. ``claim`` is the server's id for the request. If a test evicts a
-  request, it records the same id.
+  token, if any, and ``until`` is when the lease ends. ``claim`` is the claim's id, which an eviction records too.
 * ``kept``: the lease was renewed, and ``until`` is its new end.
 * ``lost``: the process no longer has the lock, for any reason, including a normal release. ``why`` is "released"
   (written before the release is called), "told" (written when the holder learns of the loss) or "deadline" (the event's
   time is the end of the lease).
-* ``left``: the server has confirmed the release.
+* ``left``: the engine has confirmed the release.
 
 A process really holds the lock from its ``own`` event to its ``lost`` event, and perhaps a little longer. If these
 periods overlap for two processes, both certainly held the lock at once.
 
-An operation on a stored value is a ``call`` event, followed by one of these:
+An operation on a cell or a key is a ``call`` event, followed by one of these:
 
 * ``done``: it succeeded.
 * ``refused``: it had no effect, because another lock holder has the right to write.
@@ -117,14 +115,10 @@ OPTIONAL: dict[str, tuple[type, ...]] = {
     "agree_s": NUMBER,
     "wake_s": NUMBER,
 }
-"""Maps each optional field of a test's recorded events to its allowed Python types. A field whose value is
-``None`` is treated as absent.
-"""
+"""The types of the optional fields. A field that is ``None`` counts as absent."""
 
 FINALS: dict[Any, tuple[type, ...]] = {"claims": (list,), "set": (list,), "counter": (int,)}
-"""The allowed Python types for each kind of final state that a test records at its end. The kinds are a lock's queue
-("claims"), a set and a counter.
-"""
+"""The types of the value of a ``final`` event, by its field ``of``."""
 
 CLAIMS: dict[str, dict[str, tuple[type, ...]]] = {
     "seen": {"id": NAME, "admitted": (bool,)},
@@ -133,14 +127,9 @@ CLAIMS: dict[str, dict[str, tuple[type, ...]]] = {
 """The required fields of each object in ``claims``, for the kinds of event that list claims."""
 
 OUTCOMES = ("done", "refused", "failed", "unknown")
-"""The ways in which a test's recorded read or write can end. "refused" means that another lock holder had the right to
-write. "failed" means any other error that had no effect.
-"""
 
 ENDS = {"own": "ask", "gave_up": "ask"} | dict.fromkeys(OUTCOMES, "call")
-"""Maps each kind of end event in a test's history to the kind of its start event. For example, "gave_up" ends an "ask"
-for a lock. The two events share an id, and each start has at most one end.
-"""
+"""Maps each kind of end event to the kind of its start. The two share an id, and a start has at most one end."""
 
 
 class CorruptHistory(HoldfastError, ValueError):
@@ -155,22 +144,17 @@ class CorruptHistory(HoldfastError, ValueError):
 
 
 class Writer:
-    """A writer that appends the events of one test process to a JSON Lines file in ``folder``. ``who``
-    is the name of that process.
+    """A thread-safe writer of the events of the process ``who`` to a file in ``folder``.
 
-    It is thread-safe. Written events survive even if the process is killed.
+    Written events survive a kill. A restarted process gets a new file: ``w3-2.jsonl`` after ``w3.jsonl``.
     """
 
     def __init__(self, folder: str | os.PathLike[str], who: str) -> None:
         self.who = who
-        # A restarted test process gets a new log file, such as `w3-2.jsonl` after `w3.jsonl`.
         self.path, self._file = _create(Path(folder), who)
 
     def __call__(self, what: str, *, at: float | None = None, **fields: Any) -> Event:
-        """Append an event of the kind ``what`` to this test process's event log, and return the event.
-
-        Keyword arguments become fields of the event. Its time defaults to now, and its process name to this process.
-        """
+        """Append an event of the kind ``what``, and return it. ``at`` defaults to now."""
         event: Event = {"at": now() if at is None else at, "what": what, "who": self.who, **fields}
         line = to_line(event)
         if os.write(self._file, line) != len(line):
@@ -194,7 +178,6 @@ def _create(folder: Path, who: str) -> tuple[Path, int]:
 
 
 def to_line(event: Mapping[str, Any]) -> bytes:
-    """Encode an event as a line of JSON."""
     return json.dumps(event, separators=(",", ":"), allow_nan=False).encode() + b"\n"
 
 
@@ -208,7 +191,7 @@ class History:
 
     @property
     def start(self) -> Event:
-        """The test's "start" event, which describes how the test was set up, or an empty dict if none was recorded."""
+        """The "start" event, or an empty dict if there is none."""
         for event in self.events:
             if event["what"] == "start":
                 return event
@@ -246,13 +229,12 @@ def _files(paths: Iterable[str | os.PathLike[str]]) -> Iterator[Path]:
 
 
 def by_time(events: Iterable[Event]) -> list[Event]:
-    """Sort recorded events by time."""
-    # Of two events at the same time, the loss of a lock comes first. Otherwise the lock would seem to have two holders.
+    """Sort events by time. In a tie, ``lost`` comes first, or the lock would seem to have two holders."""
     return sorted(events, key=lambda event: (event["at"], event["what"] != "lost"))
 
 
 def of_keys(events: Iterable[Event], owns: Callable[[str], bool]) -> Iterator[Event]:
-    """Filter recorded events: yield those about keys for which ``owns(key)`` is true, and those that concern no key."""
+    """Yield the events about keys for which ``owns(key)`` is true, and those that concern no key."""
     calls: set[Any] = set()
     for event in events:
         if "key" in event:
@@ -277,7 +259,7 @@ def write(path: str | os.PathLike[str], events: Iterable[Event]) -> None:
 
 
 def in_words(event: Event, origin: float) -> str:
-    """Format an event from a test's log as one readable line. Its time is shown in seconds after ``origin``."""
+    """Format an event as one line, with its time in seconds after ``origin``."""
     details = " ".join(f"{name}={value!r}" for name, value in event.items() if name not in ("at", "what", "who"))
     return f"{event['at'] - origin:+.6f} s  {event.get('who', '')} {event['what']} {details}"
 

@@ -25,29 +25,22 @@ class ProxiedConnection:
         self.proxy, self.client, self.server = proxy, client, server
         self.up, self.down = asyncio.Event(), asyncio.Event()
         self.let_flow()
-        self.carries_signals = False  # True once the client has subscribed to notifications
+        self.carries_signals = False
         self.held = b""
         self.answered = asyncio.Event()
         self.swallows = False
 
     def let_flow(self) -> None:
-        """Unblock this connection through the test proxy, so that data is forwarded in both directions again."""
         self.up.set()
         self.down.set()
 
     def silence(self, way: Way = "both") -> None:
-        """Stop forwarding data in the direction ``way`` ("up" to the server, "down" to the client, or "both"),
-        without closing the connection.
-        """
         if way != "down":
             self.up.clear()
         if way != "up":
             self.down.clear()
 
     async def upwards(self, reader: asyncio.StreamReader) -> None:
-        """Forward data from the client to the server."""
-        # A test can tell the proxy to inject a fault for requests that contain certain bytes. The proxy then either
-        # holds such a request back, or forwards it and discards the reply.
         while data := await reader.read(65536):
             self.carries_signals = (
                 self.carries_signals or b"SUBSCRIBE" in data or b"etcdserverpb.Watch" in data or b"LISTEN " in data
@@ -63,12 +56,10 @@ class ProxiedConnection:
             await self.up.wait()
             self.server.write(data)
         if not self.held:
-            # Close the connection to the server, unless the proxy is holding back a request that it will
-            # send on that connection later.
+            # A request that is held back still needs this connection.
             self.server.close()
 
     async def downwards(self, reader: asyncio.StreamReader) -> None:
-        """Forward data from the server to the client."""
         while data := await reader.read(65536):
             self.answered.set()
             if self.swallows:
@@ -81,7 +72,6 @@ class ProxiedConnection:
         self.reset()
 
     def reset(self) -> None:
-        """Reset both TCP connections of the proxy: the one to the client and the one to the server."""
         for writer in (self.client, self.server):
             if not writer.transport.is_closing():
                 sock: socket.socket = writer.transport.get_extra_info("socket")
@@ -90,23 +80,17 @@ class ProxiedConnection:
 
 
 def every(connection: ProxiedConnection) -> bool:
-    """Return True for any connection. Use this as the filter when a fault should affect all
-    of the proxy's connections.
-    """
+    """Select all connections; for `TcpProxy.silence`, future ones too."""
     return True
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Select the connections that are open right now, as a filter for `TcpProxy.silence`. To block future connections
-    as well, use the filter `every` instead.
-    """
+    """Select the connections that are open now, but no future ones."""
     return True
 
 
 def listening(connection: ProxiedConnection) -> bool:
-    """Return whether a connection through the test proxy is one on which a client has subscribed to
-    the server's notifications.
-    """
+    """Select the connections on which a client has subscribed to signals."""
     return connection.carries_signals
 
 
@@ -121,9 +105,7 @@ class TcpProxy:
         self.target = host, port
         self.connections: list[ProxiedConnection] = []
         self.happened = threading.Event()
-        """An event that is set once the proxy has carried out a test's request to drop a
-        reply or hold back a message.
-        """
+        """Set once a reply was dropped or a request held back."""
         self.lost = b""
         """The last reply that was dropped."""
         self._rules: list[tuple[bytes, str]] = []
@@ -154,18 +136,14 @@ class TcpProxy:
             await asyncio.gather(connection.upwards(reader), connection.downwards(up))
 
     def rule_for(self, data: bytes) -> str:
-        """Return the fault that this proxy should inject for the request ``data``.
-
-        The result is "hold" (delay the request), "swallow" (drop its reply), or "" (forward it normally).
+        """Use up the first rule that matches the request ``data``, and return it: "hold", "swallow", or "" if none
+        does.
         """
-        # A rule is removed after it has affected one request.
         for rule in self._rules:
             if rule[0] in data:
                 self._rules.remove(rule)
                 return rule[1]
         return ""
-
-    # The following methods inject network faults into the proxied connections, or end them.
 
     def cut(self, which: Callable[[ProxiedConnection], bool] = every) -> None:
         """Reset all connections of the proxy, or only those for which ``which(connection)`` is true."""
@@ -178,15 +156,11 @@ class TcpProxy:
         self._run(cut())
 
     async def delay(self) -> None:
-        """Sleep for the latency that the proxy currently adds to each message, if any."""
         if self._delay_s:
             await asyncio.sleep(self._delay_s)
 
     def silence(self, which: Callable[[ProxiedConnection], bool] = every, way: Way = "both") -> None:
-        """Stop forwarding data, without closing anything, on the connections for which ``which(connection)`` is true.
-
-        ``way`` is the direction to block: "up" (to the server), "down" (to the client) or "both".
-        """
+        """Stop forwarding data on the selected connections, without closing them."""
 
         async def silence() -> None:
             self._silent = way if which is every else None
@@ -201,10 +175,7 @@ class TcpProxy:
         self._delay_s = delay_s
 
     def heal(self) -> None:
-        """End the network faults that this proxy is injecting. Blocked data is delivered, and new data flows normally.
-
-        A request that was caught by `hold_back` is not delivered. Use `deliver_held` for that.
-        """
+        """End all faults, and deliver blocked data. A request caught by `hold_back` needs `deliver_held`."""
 
         async def heal() -> None:
             self._silent, self._delay_s = None, 0.0

@@ -12,8 +12,7 @@ from ...numbers import percentile
 
 
 def jain(counts: Sequence[int]) -> float:
-    """Return Jain's fairness index of these counts, one for each process."""
-    # The result is 1 if all processes got the same, and 1/n if one of n processes got everything.
+    """Return Jain's fairness index: 1 if all n counts are equal, and 1/n if one process got everything."""
     squares = sum(count * count for count in counts)
     return sum(counts) ** 2 / (len(counts) * squares) if squares else 0.0
 

@@ -25,8 +25,7 @@ Only the holder of the lock writes the first two.
 
 @contextlib.contextmanager
 def interrupts_held_back() -> Generator[None]:
-    """Delay Ctrl-C and similar signals until the end of the ``with`` block."""
-    # Processes that are started in the block keep these signals blocked.
+    """Delay Ctrl-C and similar signals until the block ends. Processes started in it keep them blocked."""
     if not hasattr(signal, "pthread_sigmask"):
         yield
         return
@@ -40,8 +39,7 @@ def interrupts_held_back() -> Generator[None]:
 
 
 def work(number: int, pipe: Connection, shared: Any, parent: int) -> None:
-    """Run a worker process of a benchmark, which executes commands from a pipe."""
-    # The results are sent back through the pipe. An error ends the process, and is sent as its last result.
+    """Execute commands from a pipe, and send the results back. An error is the last result, and ends the process."""
     logging.getLogger("holdfast").setLevel(logging.ERROR)
     try:
         if hasattr(signal, "pthread_sigmask"):
@@ -82,12 +80,11 @@ def _serve(number: int, lock: Contender, pipe: Connection, shared: Any, parent: 
 
 
 def _contest(number: int, lock: Contender, inside_s: float, shared: Any, parent: int) -> tuple[list[float], float, int]:
-    """Compete for ``lock`` in a loop, holding it for ``inside_s`` seconds each time, until the benchmark ends.
+    """Compete for ``lock``, holding it for ``inside_s`` each time, until the benchmark ends.
 
-    ``number`` identifies this worker process, ``shared`` is the workers' shared memory, and ``parent`` is the
-    pid of the benchmark process.
+    ``number`` identifies this worker, and ``parent`` is the benchmark's pid. Return each acquisition's waiting time,
+    the CPU time used, and the number of requests sent.
     """
-    # The result is a tuple: the waiting time of each acquisition, the CPU time used, and the number of requests sent.
     cpu_s, calls = time.process_time(), lock.calls
     waits: list[float] = []
     counting = True

@@ -1,4 +1,4 @@
-"""Checkers that decide whether locks and stored values behaved correctly during a fault-injection test.
+"""Checkers that decide whether locks and cells behaved correctly during a fault-injection test.
 
 Each checker is a pure function. It takes the events that the test recorded, and returns a `Verdict` that lists any
 violations. docs/project/checkers.md describes them.

@@ -30,17 +30,12 @@ from .verdict import Verdict
 
 @dataclass(slots=True)
 class _Waiter:
-    """The fairness checker's record of a waiting lock request. It lists any later requests
-    that were granted ahead of it.
-    """
+    """A waiting claim, with the later ones that were admitted ahead of it."""
 
     queued: Event
     weight: int
     place: int
-    """How many lock requests had been made by the time this one was confirmed as queued.
-
-    Requests are numbered in the order in which they are made. So any request with a higher number certainly came later.
-    """
+    """How many claims had been made when this one was confirmed as queued. Any with a higher number came later."""
     overtaken_by: list[Event] = field(default_factory=list[Event])
 
 
@@ -52,7 +47,7 @@ class _Queues:
     def __init__(self) -> None:
         self.asked = 0
         self.asks: dict[Name, Event] = {}
-        # Maps the id of each lock request to its position in the order in which all requests were made.
+        # The order in which the claims were made, by id.
         self.number: dict[Name, int] = {}
         self.waiting: dict[Name, dict[Name, _Waiter]] = {}
 
@@ -69,10 +64,6 @@ class _Queues:
             line.setdefault(queued["id"], _Waiter(queued, 1 if weight is None else weight, self.asked))
 
     def forget(self, of: Event) -> _Waiter | None:
-        """Remove a lock request from this model of the lock's queue, because it was granted or abandoned.
-
-        ``of`` is an event that carries the request's id. Return the removed queue entry, or None if there was none.
-        """
         self.asks.pop(of["id"], None)
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 

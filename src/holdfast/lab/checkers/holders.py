@@ -54,7 +54,7 @@ class Holders:
         self.by_key: dict[Name, dict[Name, Holding]] = {}
         self._by_id: dict[Name, Holding] = {}
         self._by_who: dict[str, dict[Name, Holding]] = {}
-        # Maps the id of each lock request to the number of permits that it asks for.
+        # The weight of each claim, by id.
         self._weights: dict[Name, int] = {}
         self._over: set[Name] = set()
         self._dying_until: dict[str, float] = {}

@@ -66,10 +66,10 @@ def check(events: Iterable[Event], most_steps: int = MOST_STEPS) -> Verdict:
 
 
 def by_key(events: Iterable[Event]) -> dict[Name, list[HistoryOperation]]:
-    """Pair the calls and replies in a test's recorded ``events`` into operations, and group these
-    by the key that they access.
+    """Pair calls and outcomes into operations, by key.
+
+    Failed operations and unanswered reads say nothing, and are left out.
     """
-    # Failed operations and reads without an answer are left out, since they say nothing about the value.
     keys: dict[Name, list[HistoryOperation]] = {}
     open_: dict[Name, HistoryOperation] = {}
     for event in events:

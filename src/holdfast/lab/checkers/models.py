@@ -1,12 +1,4 @@
-"""Models of how stored values behave when operations run one at a time. The linearizability checker compares
-recorded results with them.
-
-There are models for a plain register and for a `Cell`, a value that only a lock's latest holder may write.
-
-A model's state is an immutable tuple. The method ``step`` returns the state after an operation, or None if
-the recorded result is impossible in that state. The method ``silent`` tells whether an operation never
-changes the state, like a read.
-"""
+"""Sequential models of registers and cells, for the linearizability checker. A state is an immutable tuple."""
 
 from __future__ import annotations
 
@@ -22,41 +14,29 @@ DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 
 @dataclass(eq=False, slots=True)
 class HistoryOperation:
-    """One read or write that a client made during a test. ``call`` and ``end`` are the log entries
-    for its start and its end.
-    """
+    """One operation, with the events of its call and its end."""
 
     call: Event
     end: Event | None
-    # `DONE` if this read or write succeeded, `REFUSED` if the server rejected it, or `UNKNOWN` if it may or may not
-    # have taken effect.
+    # `DONE`, `REFUSED` or `UNKNOWN`.
     outcome: str
     op: str
     value: Hashable
     answer: Hashable
-    """The value that this operation returned to the client, such as the result of a read."""
     answers: bool
-    """Whether this operation succeeded and its return value was recorded. If not, the field
-    ``answer`` is meaningless.
-    """
+    """Whether the operation succeeded and its result was recorded. If not, ``answer`` is meaningless."""
     version: int | None
     token: int | None
     fence: ModelFence | None = None
-    """The lock holder's permission to write that this operation uses. It is set only for values
-    that are protected by a lock.
-
-    A holder gets its permission with an operation called "open". For that operation, this is the
-    permission that it asks for.
-    """
+    """On a cell: the opening that the operation uses or, for "open", asks for."""
 
 
 class ModelFence(NamedTuple):
-    """The credentials that a lock holder sends with a write, as the linearizability checker models them."""
+    """An opening of a cell under a lease."""
 
-    token: int  # the lock holder's fencing token
-    claim: str  # the id of the holder's lock request
-    # A lock holder can get several write handles for the same data. They are numbered from 1, and only
-    # the newest handle may write.
+    token: int
+    claim: str
+    # The openings under one lease are numbered from 1, and only the newest may write.
     opening: int
 
 
@@ -65,61 +45,43 @@ State = tuple[Any, ...]
 
 
 class Model(Protocol):
-    """A sequential specification of one kind of stored value, such as a register. The linearizability checker tests
-    recorded results against it.
-    """
-
-    # The names of the operations, such as "read", that this model supports in a linearizability check.
+    """A sequential specification of one kind of value."""
 
     ops: frozenset[str]
 
     def initial(self) -> State:
-        """Return the state that a stored value has before any operation. The linearizability
-        check starts from this state.
-        """
+        """Return the state before any operation."""
         ...
 
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
-        """Let this model preview all recorded ``operations`` before the linearizability check starts. Call
-        this before any other method.
-
-        A model can use the preview to find shortcuts. For example, a register that is only ever
-        incremented is faster to check.
-        """
+        """Look at all operations, for example to find shortcuts. Call this before any other method."""
         ...
 
     def silent(self, operation: HistoryOperation) -> bool:
-        """Return whether ``operation`` is read-only, for the purposes of a linearizability check."""
+        """Return whether ``operation`` never changes the state."""
         ...
 
     def step(self, state: State, operation: HistoryOperation) -> State | None:
-        """Apply a recorded operation to the model's ``state``, and return the new state. Return None if the operation
-        could not have returned its recorded result in that state.
-        """
+        """Return the state after ``operation``, or None if its result is impossible in ``state``."""
         ...
 
     def over(self, state: State, operation: HistoryOperation) -> bool:
-        """Return whether ``operation`` can never happen once the stored value has reached ``state``.
+        """Return whether ``operation`` can never happen after ``state``, as a rising counter at 5 is never read as 3.
 
-        For example, a counter that only rises can never be read as 3 once it has reached 5. The linearizability checker
-        uses this to cut its search short.
-
-        If in doubt, return False. That only slows the check, whereas a wrong True can falsify its result.
+        In doubt, return False. That only slows the search, whereas a wrong True can falsify its result.
         """
         ...
 
     def describe(self, state: State) -> str:
-        """Return a stored value's ``state`` as text, such as "value 3", for the report of a
-        linearizability violation.
-        """
+        """Return ``state`` as text for a report, such as "value 3"."""
         ...
 
 
 class RegisterModel:
-    """The expected behaviour of a simple value that clients write, read, increment, or compare and set."""
+    """A value that clients write, read, increment, or compare and set.
 
-    # The operation `cas` (compare-and-set) writes only if the current value equals `expects`, and returns whether it
-    # wrote. `incr` returns the new value. An operation that was refused leaves the value unchanged.
+    ``cas`` writes only if the value equals ``expects``, and returns whether it wrote. ``incr`` returns the new value.
+    """
 
     ops = frozenset({"write", "read", "cas", "incr"})
 
@@ -161,12 +123,7 @@ class RegisterModel:
 
 
 class FencedRegisterModel(RegisterModel):
-    """A model, for linearizability checks, of a stored value that refuses reads and writes
-    with outdated fencing tokens.
-    """
-
-    # The operations `fenced write` and `fenced read` carry a fencing token, and succeed only if no higher token was
-    # used before. Other operations are never refused.
+    """A register with a fence: ``fenced write`` and ``fenced read`` succeed only if no higher token was used before."""
 
     ops = RegisterModel.ops | {"fenced write", "fenced read"}
 
@@ -190,12 +147,7 @@ class FencedRegisterModel(RegisterModel):
 
 
 class CellModel:
-    """The linearizability checker's model of a cell. A cell is a stored value that is guarded by a lock, and only that
-    lock's latest holder may write it.
-    """
-
-    # The operations that a test can record for a value that is protected by a lock. "open" makes the caller the only
-    # permitted writer, "put" writes, and "read" reads. "drop" means that the servers lost the value.
+    """A cell. The operation "drop" means that the engine lost it."""
 
     ops = frozenset({"open", "put", "read", "drop"})
 
@@ -209,8 +161,7 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # A client gets write access with an "open" call, and each logged write names that call's id. This maps the id
-        # to the call's fencing token and related ids.
+        # By the id of the "open" call, which later operations name in `under`.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -275,11 +226,7 @@ class CellModel:
 
 
 def _is_older(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether the write handle ``one`` is older than ``other``.
-
-    The handle with the lower fencing token is older. If both come from the same lease, the one that
-    was opened first is older.
-    """
+    """Compare by token and, under the same lease, by opening."""
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 
 

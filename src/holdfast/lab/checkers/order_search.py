@@ -41,38 +41,30 @@ MOST_STEPS = 2_000_000
 
 
 PRUNE_ABOVE = 32
-"""The linearizability search prunes its candidate orders of operations once it has more than this many. It drops a
-candidate if another one can explain everything that the first could.
-"""
+"""Above this many configurations, one is dropped if another explains all that it could."""
 
 
 class GaveUp(Exception):
-    """Raised when the linearizability checker exceeds its step limit while it searches for a valid order
-    of the recorded operations.
-    """
+    """Raised when the search exceeds its limit of steps."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """A linearizability violation: an operation whose recorded result no ordering of the operations can explain."""
+    """A violation: an operation whose result no order explains."""
 
     operation: HistoryOperation
     states: list[State]
-    """The states that the key could have been in just before ``operation`` returned its impossible result."""
+    """The states that the key could have been in just before ``operation`` returned."""
     open: list[HistoryOperation]
-    """The other operations that were still pending when the impossible result was returned. They were in progress or
-    had an unknown outcome, so each may or may not have taken effect by then.
-    """
+    """The other operations that were under way then, or had an unknown outcome."""
     before: list[HistoryOperation]
-    """The last few writes to the stored value that completed before the impossible result was returned."""
+    """The last few writes that had completed by then."""
 
 
 def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int = MOST_STEPS) -> Stuck | None:
-    """Check linearizability: search for a sequential order of ``operations`` in which ``model`` gives
-    all their recorded results.
+    """Search for an order of ``operations`` in which ``model`` gives all their results.
 
-    Return None if such an order exists, or else the first operation whose result is impossible. Raises an error after
-    ``most_steps`` search steps.
+    Return None if there is one, or else the first violation. Raises `GaveUp` after ``most_steps`` steps.
     """
     model.prepare(operations)
     followed = _Search(model, most_steps)
@@ -85,9 +77,7 @@ def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int
 
 
 def _moments(operations: Sequence[HistoryOperation]) -> list[tuple[HistoryOperation, bool]]:
-    """Return the calls and replies of ``operations`` as one list sorted by time, for a linearizability check."""
-    # Each item is a pair (operation, is_reply), where False marks the start of the call and True its reply. If times
-    # are equal, calls sort first, so that the operations count as concurrent.
+    """Return (operation, is_reply) by time. In a tie, calls come first, so that the operations count as concurrent."""
     moments = [(one.call["at"], False, number, one) for number, one in enumerate(operations)]
     for number, one in enumerate(operations):
         if one.end is not None and one.outcome != UNKNOWN:
@@ -96,47 +86,32 @@ def _moments(operations: Sequence[HistoryOperation]) -> list[tuple[HistoryOperat
 
 
 Configuration = tuple[State, int]
-"""One candidate in the linearizability search: (state of the key, bit mask). The mask says which pending operations are
-assumed to have taken effect already.
-"""
+"""The state of the key, and a mask of the pending operations that have taken effect."""
 
 
 class _Search:
-    """A linearizability check of one key: a search for an order of its operations that
-    explains all recorded results.
-    """
-
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # Concurrent operations can take effect in many orders. Track every outcome that is still possible, as a pair:
-        # (value of the key, bit mask of the operations applied).
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        # An operation is "silent" if it changes no data, like a read. This dict holds the silent operations that
-        # are still in progress, by id.
+        # The pending operations that change nothing, by bit.
         self.silent: dict[int, HistoryOperation] = {}
-        # The pending writes in the history that is being checked for linearizability. Each is keyed by its
-        # id, a unique power of two.
+        # The pending writes, by bit.
         self.active: dict[int, HistoryOperation] = {}
-        # Groups the ids of interchangeable pending writes, so that the search need not try every order of them. Writes
-        # are interchangeable if they are identical and their outcome is unknown. Any other write is alone in its group.
+        # Groups of identical writes of unknown outcome. Any other write is alone in its group.
         self.alike: dict[Hashable, list[int]] = {}
-        # The reverse index of `self.alike`: it maps each id to the key under which that id is listed.
+        # The key in `alike` of each bit.
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
-        # A bit mask of the operations with an unknown outcome, for example after a timeout. The linearizability checker
-        # tries each both ways: as applied, and as not applied.
+        # The mask of the operations of unknown outcome.
         self.maybe = 0
-        # A logged refusal of write access may hide a success: the server accepted, its reply was lost, and only the
-        # client's retry was refused. This maps each refused request's id to the id of that possible first attempt.
+        # A refused open may hide a first attempt that succeeded and lost its reply. This maps its bit to that
+        # attempt's.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
 
     def call(self, operation: HistoryOperation) -> None:
-        """Tell the linearizability checker that a client has called ``operation``. The operation may take
-        effect at any time from now on.
-        """
         bit = self.bits[operation] = self._bit()
         if not self.model.silent(operation):
             unknown = operation.outcome == UNKNOWN
@@ -157,10 +132,7 @@ class _Search:
         self.alike.setdefault(like, []).append(bit)
 
     def answer(self, operation: HistoryOperation) -> Stuck | None:
-        """Check that the recorded history is still linearizable, now that ``operation`` has returned its result.
-
-        Return None if it is. Otherwise return a description of the violation.
-        """
+        """Handle the reply to ``operation``. Return the violation if no configuration survives."""
         bit = self.bits[operation]
         kept = self._with(bit, operation)
         if not kept:
@@ -271,10 +243,6 @@ class _Search:
         return not (one & self.maybe & ~other) and not (other & silent & ~one)
 
     def _violation(self, operation: HistoryOperation) -> Stuck:
-        """Describe the linearizability violation that the search has just found.
-
-        Call this when no remaining order of operations can explain the result of ``operation``.
-        """
         states = list(dict.fromkeys(state for state, _ in self.configurations))
         open_ = [one for one in (*self.active.values(), *self.silent.values()) if one.call is not operation.call]
         return Stuck(operation, states, open_, self.answered[-SHOWN_BEFORE:])
@@ -286,12 +254,6 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return an operation that represents an unlogged first attempt at the request
-    ``refused``. Its outcome is "unknown".
-
-    The checker must allow for this case: the server accepted the request, the reply was lost, and only the
-    client's retry was refused.
-    """
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence
     )

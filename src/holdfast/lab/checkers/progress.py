@@ -30,9 +30,7 @@ DISTURBS = ("fault", "killed", "paused")
 
 
 class _Watch:
-    """A checker that reads a test's recorded events, and reports lock requests that waited longer than ``bound_s``
-    seconds during a period without faults.
-    """
+    """The pending requests of a history, and how long they wait in calm periods."""
 
     def __init__(self, bound_s: float) -> None:
         self.verdict = Verdict("progress")
@@ -40,43 +38,26 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # When each lock was last acquired, released, or given up on by a waiter. The check for stuck locks measures a
-        # wait from this time at the earliest.
+        # When each lock was last acquired, freed or given up on. A wait in vain counts from then at the earliest.
         self.changed: dict[Name, float] = {}
-        # Maps each lock to the total number of seconds during which it was free even though a
-        # process was waiting for it.
+        # For how long each lock was free although a process waited for it.
         self.vain_s: dict[Name, float] = {}
 
     def becomes_calm(self, calm: Event) -> None:
-        """Note that a fault-injection test has healed all its faults. From now on, a request that waits longer than
-        ``self.bound_s`` seconds is a violation.
-
-        ``calm`` is the log entry that marks this moment.
-        """
         self.calm = calm
         self.vain_s.clear()
 
     def calm_ends(self, at: float) -> None:
-        """End a fault-free phase of a fault-injection test at the time ``at``. Report a test failure for each request
-        that the server has left unanswered for too long.
-        """
         for one in self.open.values():
             self.answered(one, at)
         self.calm = None
 
     def changes(self, key: Name, at: float) -> None:
-        """Note that the lock ``key`` was acquired or became free at the time ``at``. That shows it is not stuck, so
-        reset the timer that detects stuck locks.
-        """
         self.changed[key] = at
         self.vain_s.pop(key, None)
 
     def gave_up(self, ask: Event, end: Event) -> None:
-        """Record that a process in a test gave up waiting for a lock, even though the lock was free. ``ask`` and
-        ``end`` are the log entries for the start and end of the wait.
-
-        Such waits are added up per lock. Once the total exceeds ``self.bound_s`` seconds, report the lock as stuck.
-        """
+        """Add a wait for a free lock to its total, and report the lock once that exceeds the bound."""
         if self.calm is None:
             return
         key, at, before_s = ask["key"], end["at"], self.vain_s.get(ask["key"], 0.0)
@@ -94,12 +75,7 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Record a violation if a request in a test waited more than ``self.bound_s`` seconds for its reply. Time
-        during injected faults does not count.
-
-        ``begin`` is the request's log entry, and ``at`` is when the wait ended. If a reply came, pass its log
-        entry as a third argument.
-        """
+        """Report a request that has waited too long in calm by ``at``. ``end`` is its answer, if one came."""
         if self.calm is None:
             return
         waited_s = at - max(begin["at"], self.calm["at"])
@@ -118,9 +94,7 @@ class _Watch:
 
 
 def check(events: Iterable[Event], bound_s: float = BOUND_S) -> Verdict:
-    """Check, from a test's recorded ``events``, that each request for a lock was answered within ``bound_s`` seconds
-    while no fault was in effect.
-    """
+    """Check that each request was answered within ``bound_s`` while no fault was in effect."""
     watch, holders, at = _Watch(bound_s), Holders(), 0.0
     for event in events:
         what, at = event["what"], event["at"]

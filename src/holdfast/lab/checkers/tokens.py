@@ -32,8 +32,7 @@ def check(events: Iterable[Event]) -> Verdict:
     # `newest[lock][n]` is the acquisition of n permits with the highest fencing token so far. The n matters for
     # semaphores: two holders exclude each other only if together they need more permits than exist.
     newest: dict[Name, dict[int, Event]] = {}
-    # A new lock request must get a higher fencing token than all earlier holders had. This maps each request's id to
-    # the earlier acquisition with the highest token.
+    # For each claim, the earlier acquisition with the highest token, which its own must exceed.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

@@ -19,7 +19,7 @@ from .verdict import Verdict
 def check(events: Iterable[Event]) -> Verdict:
     """Check that a test's event log is well-formed, and return a `Verdict` that lists any problems.
 
-    Each lock request, read and write must have a unique id. Each result must belong to a logged request, and no
+    Each claim, read and write must have a unique id. Each result must belong to a logged request, and no
     request may have two results.
     """
     verdict = Verdict("wellformed")

@@ -33,10 +33,7 @@ from .verdict import Verdict
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check the shared counters and sets that a test has written to, using its recorded ``events``.
-
-    Every acknowledged write must have survived, and nothing may appear that no process wrote.
-    """
+    """Check that every acknowledged write has survived, and that nothing appears that nobody wrote."""
     verdict = Verdict("writes")
     counters: dict[Name, _Counter] = {}
     sets: dict[Name, _Set] = {}
@@ -69,10 +66,6 @@ def check(events: Iterable[Event]) -> Verdict:
 
 
 class _Counter:
-    """A tally of the increments of one counter during a test, with the counter's final value,
-    used to detect lost updates.
-    """
-
     def __init__(self, key: Name) -> None:
         self.key = key
         self.tried = self.done = self.surely_not = 0
@@ -80,11 +73,7 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Record whether one attempt to increment a shared counter succeeded. ``end`` is the entry in the
-        test's log that has the outcome.
-
-        If two increments wrote the same value, one was lost. Report that in ``verdict``, the result of the check.
-        """
+        """Count the outcome of an increment, and report a value that was written twice."""
         if end["what"] in ("refused", "failed"):
             self.surely_not += 1
         if end["what"] != "done":
@@ -103,11 +92,6 @@ class _Counter:
             )
 
     def judge(self, verdict: Verdict) -> None:
-        """Add a violation to ``verdict`` if the counter's final value is too low or too high.
-
-        The value must include every acknowledged increment. It may also include increments whose outcome
-        is unknown, but no others.
-        """
         if self.final is None:
             return
         verdict.checked += self.done
@@ -128,13 +112,8 @@ class _Counter:
 
 
 class _Set:
-    """What a fault-injection test recorded about one shared set: the attempts to add elements, their
-    outcomes, and the final contents.
-    """
-
     def __init__(self, key: Name) -> None:
         self.key = key
-        # The test's processes add elements to a shared set. This maps each element to the logged "add" call for it.
         self.added: dict[Any, Event] = {}
         self.ends: dict[Any, Event] = {}
         self.final: Event | None = None
@@ -146,10 +125,6 @@ class _Set:
         self.ends[freeze(call.get("value"))] = end
 
     def judge(self, reads: list[tuple[Event, Event]], verdict: Verdict) -> None:
-        """Check the recorded reads and the final contents of the set under test, and add any violations to ``verdict``.
-
-        Violations include acknowledged elements that are missing, and elements that nobody added.
-        """
         for _, read in reads:
             self._contents(read, verdict)
         if self.final is None:
@@ -184,12 +159,7 @@ class _Set:
                     )
 
     def _contents(self, read: Event, verdict: Verdict) -> set[Any]:
-        """Return the elements that a client saw when it read a shared set during a test. ``read`` is
-        the log entry of that read.
-
-        Report wrong elements in ``verdict``: duplicates, elements that nobody had added, and elements whose
-        insertion failed or was refused.
-        """
+        """Return the elements that ``read`` saw, and report duplicate and unexpected ones."""
         verdict.checked += 1
         found = Counter(_elements(read))
         for element, count in found.items():
@@ -205,9 +175,5 @@ class _Set:
 
 
 def _elements(read: Event) -> list[Any]:
-    """Return the elements that a test process saw when it read a shared set, converted to hashable values.
-
-    ``read`` is the entry for that read operation in the test's recorded history.
-    """
     value = read.get("value")
     return [freeze(one) for one in value] if isinstance(value, list) else [] if value is None else [freeze(value)]  # pyright: ignore[reportUnknownVariableType]

@@ -1,7 +1,4 @@
-"""Computes the statistics for the report on a fault-injection test, from the test's recorded events.
-
-They show when operations succeeded, which faults were injected, and how long processes waited for locks.
-"""
+"""Computes the figures of a storm's report from its history: successes, faults and waits."""
 
 from __future__ import annotations
 
@@ -18,11 +15,7 @@ WINDOW_S = 0.1
 
 SUCCESSES, TROUBLES = ("own", "done"), ("gave_up", "failed", "unknown")
 WANTED = ("partition:",)
-"""Name prefixes of the locks that should always have a holder, such as the locks of partitions.
-
-The report measures how long a lock takes to pass to its next holder. Normally it does so only if that holder recorded a
-request for the lock. For these locks it always does.
-"""
+"""Prefixes of the locks that should always have a holder. Their hand-overs count even without an ``ask``."""
 
 CAUSES = {
     "released": "the lock was released",
@@ -30,20 +23,14 @@ CAUSES = {
     "told": "the holder learned that it had lost the lock",
     "killed": "the holder was killed",
 }
-"""Maps each recorded reason for which a process stopped holding a lock to the phrase that the test report shows."""
 
 
 def why(cause: str) -> str:
-    """Return the phrase with which a test report explains why a process stopped holding a lock. ``cause`` is a short
-    code such as "released" or "killed".
-    """
     return CAUSES.get(cause, f"it was {cause}")
 
 
 class FaultSpan(NamedTuple):
-    """An injected fault, and when it began and ended."""
-
-    # `end` equals `start` for faults that are over at once.
+    """An injected fault. ``end`` equals ``start`` if it is over at once."""
 
     kind: str
     of: str
@@ -52,7 +39,7 @@ class FaultSpan(NamedTuple):
 
 
 class HeldSpan(NamedTuple):
-    """A time interval during which one process held a lock, and the reason why it ended."""
+    """The time during which a process held a lock, and why it ended."""
 
     who: str
     start: float
@@ -61,9 +48,7 @@ class HeldSpan(NamedTuple):
 
 
 class WaitSpan(NamedTuple):
-    """The time during which a process waited for a lock."""
-
-    # `end` is infinite if the process never got the lock.
+    """The time during which a process waited for a lock. ``end`` is infinite if it never got it."""
 
     who: str
     start: float
@@ -71,39 +56,27 @@ class WaitSpan(NamedTuple):
 
 
 class HandOver(NamedTuple):
-    """One hand-over of a lock to its next holder in a test. It spans the time during which the lock was free and a
-    process was waiting for it.
-    """
+    """The time during which a lock was free and a process was waiting for it."""
 
     key: Name
     cause: str
-    # The time from which the lock was free and a process was waiting for it.
     start: float
     end: float
 
     @property
     def length_s(self) -> float:
-        """The number of seconds for which the lock was free while a process waited to acquire it."""
         return self.end - self.start
 
 
 @dataclass(slots=True)
 class ReportFigures:
-    """The statistics that a report shows for one fault-injection test, such as successful
-    operations, faults and waiting times.
-    """
-
     length_s: float = 0.0
     storm_s: float = 0.0
-    """The length of the test's fault phase: the seconds from the start of the test until all
-    injected faults were healed.
-    """
+    """The time until all faults were healed."""
     successes: list[int] = field(default_factory=list[int])
     """The number of successful operations in each window of `WINDOW_S`."""
     troubles: list[int] = field(default_factory=list[int])
-    """The number of unsuccessful operations in each interval of `WINDOW_S` seconds. An unknown
-    outcome counts as unsuccessful.
-    """
+    """The same for unsuccessful operations, including those of unknown outcome."""
     faults: list[FaultSpan] = field(default_factory=list[FaultSpan])
     held: dict[Name, list[HeldSpan]] = field(default_factory=dict[Name, list[HeldSpan]])
     waited: dict[Name, list[WaitSpan]] = field(default_factory=dict[Name, list[WaitSpan]])
@@ -115,18 +88,12 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Return the throughput while a test was injecting faults, as ``(start, counts)``.
-
-        ``counts`` has the number of successful operations in each interval of `WINDOW_S` seconds. It begins at interval
-        number ``start``, the first with a success.
-        """
+        """Return the number of the first window with a success, and the successes by window from there to the calm."""
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
 
     def standstill(self) -> tuple[float, float]:
-        """Return the start and length, in seconds, of the longest outage in a fault-injection test. An outage is a
-        period in which no operation succeeded.
-        """
+        """Return the start and length, in seconds, of the longest time in which no operation succeeded."""
         first, windows = self.storm_windows()
         longest = run = end = 0
         for number, count in enumerate(windows, first + 1):
@@ -137,9 +104,7 @@ class ReportFigures:
 
 
 def figures(events: Sequence[Event]) -> ReportFigures:
-    """Compute the statistics for the report on a fault-injection test, such as successes over time, faults and waiting
-    times. The recorded ``events`` must be sorted by time.
-    """
+    """Compute the figures of ``events``, which must be sorted by time."""
     if not events:
         return ReportFigures()
     origin = float(events[0]["at"])
@@ -158,12 +123,7 @@ def figures(events: Sequence[Event]) -> ReportFigures:
 
 
 def _faults(events: Iterable[Event], origin: float, calm: float) -> list[FaultSpan]:
-    """Return the start and end time of each fault in a test's recorded ``events``, sorted by start time.
-
-    The returned times are in seconds since ``origin``. So is ``calm``, the time at which the
-    test had healed all faults.
-    """
-    # A fault without a recorded end lasts until `calm`, the time at which all faults were healed.
+    """Return the faults by start, in seconds since ``origin``. One that is never healed lasts until ``calm``."""
     open_: dict[tuple[str, str], float] = {}
     found: list[FaultSpan] = []
     for event in events:
@@ -190,13 +150,10 @@ def _faults(events: Iterable[Event], origin: float, calm: float) -> list[FaultSp
 
 
 def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> None:
-    """Work out from a test's event log when each process waited for or held a lock. Add these periods to the statistics
-    ``found``, with times relative to ``origin``.
-    """
+    """Add the spans of waiting and holding, and the hand-overs, to ``found``."""
     holders, fits = Holders(), capacities(events[0])
     asks: dict[Name, Event] = {}
-    # These are the ids of the lock requests granted so far. A grant is sometimes recorded before its request, and that
-    # request must not then be counted as waiting.
+    # An `own` is sometimes recorded before its `ask`, which must not then count as waiting.
     given = set[Name]()
     free: dict[Name, tuple[float, str]] = {}
     for event in events:
@@ -230,7 +187,7 @@ def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> Non
 
 
 class Moment(NamedTuple):
-    """A time window of a few seconds in a fault-injection test, which the test's report shows in detail."""
+    """A few seconds of a storm that the report shows in detail."""
 
     title: str
     text: str
@@ -241,12 +198,9 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose up to ``most`` time spans of a lock test for its report to show in detail.
+    """Choose up to ``most`` moments: violations, then the slowest hand-over of each cause.
 
-    Failed checks from ``verdicts`` come first. Slow changes of lock holder follow, from the statistics ``found``. Only
-    the slowest is kept for each cause, such as a crash.
-
-    Times are in seconds since the timestamp ``origin``.
+    Times are in seconds since ``origin``.
     """
     chosen: list[Moment] = []
     for verdict in verdicts:
@@ -269,10 +223,5 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
 
 
 def _around(title: str, text: str, key: Name, start: float, end: float, events: tuple[Event, ...] = ()) -> Moment:
-    """Build a `Moment`, a captioned excerpt of a test's timeline for the lock ``key``. It covers ``start``
-    to ``end``, plus a margin.
-
-    ``title`` and ``text`` form the caption. ``events`` are the relevant log entries.
-    """
     margin = max(0.02, (end - start) * 0.35)
     return Moment(title, text, key, max(0.0, start - margin), end + margin, events)

@@ -23,7 +23,7 @@ from .texts import AGAIN, AVAILABILITY, BARE, FAULTS, HAND_OVERS, INTRO, PROMISE
 
 @dataclass(frozen=True, slots=True)
 class StormRun:
-    """One run of a fault-injection test, with its recorded events and results, as input for the HTML report."""
+    """One storm's history and results."""
 
     title: str
     command: str
@@ -47,16 +47,12 @@ def page(runs: Sequence[StormRun]) -> str:
 
 
 def _head() -> list[str]:
-    """Return the opening HTML paragraphs of a test report: an introduction, and the versions of holdfast and Python."""
     made = f"holdfast {holdfast.__version__}, Python {platform.python_version()}, {platform.platform()}"
     return [_p(INTRO), _p(made, "soft")]
 
 
 def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> list[str]:
-    """Return the HTML lines of a table that compares the fault-injection tests ``runs``, with a row for each.
-
-    ``found`` holds the statistics of each test, in the same order. The result is empty for fewer than two tests.
-    """
+    """Return a table that compares the storms, if there are several."""
     if len(runs) < 2:
         return []
     rows: list[list[str]] = []
@@ -93,20 +89,11 @@ def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> l
 
 
 def _violations(run: StormRun, promised: bool) -> int:
-    """Return how many violations the checkers found in the fault-injection test ``run``.
-
-    If ``promised`` is True, count the violations of holdfast's guarantees. Otherwise count the problems that holdfast
-    does not promise to prevent, such as lost updates in a file without fencing.
-    """
+    """Count the violations of what holdfast promises, or of what it does not."""
     return sum(sum(one["violations"].values()) for one in run.results["verdicts"] if one["promised"] == promised)
 
 
 def _run(run: StormRun, found: ReportFigures, number: int, several: bool) -> list[str]:
-    """Return the HTML lines of the report's section about ``run``, one fault-injection test.
-
-    ``found`` holds the test's statistics, and ``number`` goes into the section's anchor. Pass ``several=True`` if the
-    report covers more than one test; the section then gets a heading.
-    """
     origin = float(run.events[0]["at"]) if run.events else 0.0
     parts = [f'<section id="run{number}">']
     if several:
@@ -117,7 +104,6 @@ def _run(run: StormRun, found: ReportFigures, number: int, several: bool) -> lis
 
 
 def _verdict(run: StormRun) -> str:
-    """Return the summary of a test: whether all guarantees were kept, and how often locks were acquired."""
     results = run.results
     promised = [one for one in results["verdicts"] if one["promised"]]
     broken = _violations(run, True)
@@ -149,9 +135,6 @@ def _share(part: float) -> str:
 
 
 def _availability(found: ReportFigures) -> list[str]:
-    """Return the HTML for the section of a test report that shows how often operations succeeded
-    while faults were injected.
-    """
     _, windows = found.storm_windows()
     some = sum(count > 0 for count in windows)
     since, still_s = found.standstill()
@@ -176,14 +159,10 @@ def _availability(found: ReportFigures) -> list[str]:
 
 
 def _p(content: str, kind: str = "") -> str:
-    """Return ``content`` as an HTML paragraph, with the CSS class ``kind`` if given. Text between
-    backticks is shown as code.
-    """
     return f'<p class="{kind}">{_text(content)}</p>' if kind else f"<p>{_text(content)}</p>"
 
 
 def _text(content: str) -> str:
-    """Escape a text for HTML, and show the parts between backticks as code."""
     return re.sub(r"`(.+?)`", r"<code>\1</code>", escape(content))
 
 
@@ -192,7 +171,6 @@ def _legend(*entries: tuple[str, str]) -> str:
 
 
 def _waits(found: ReportFigures) -> list[str]:
-    """Return the HTML section of a test report that shows how long processes waited for locks."""
     if not found.waits_s:
         return []
     rows: list[list[str]] = []
@@ -212,20 +190,16 @@ def _waits(found: ReportFigures) -> list[str]:
 
 
 def _without_partition(key: object) -> str:
-    """Strip the partition number from a lock's name, so that a test report can group related locks. For example,
-    "partition:shards/3" becomes "partition:shards".
-    """
+    """Turn "partition:shards/3" into "partition:shards"."""
     return str(key).split("/")[0]
 
 
 def _spread(values: Iterable[float]) -> list[str]:
-    """Return the median, the 99th percentile and the maximum of these durations as text."""
     some = sorted(values)
     return [duration(max(0.0, at)) for at in (percentile(some, 0.5), percentile(some, 0.99), some[-1])]
 
 
 def _hand_overs(found: ReportFigures) -> list[str]:
-    """Return the HTML section of a test report that shows how quickly locks passed from one holder to the next."""
     if not found.hand_overs:
         return []
     by_cause: dict[str, list[float]] = {}
@@ -246,9 +220,6 @@ def _hand_overs(found: ReportFigures) -> list[str]:
 
 
 def _moments(run: StormRun, found: ReportFigures, origin: float) -> list[str]:
-    """Return the HTML section of a fault-injection test's report that shows timelines of violated
-    guarantees and slow lock hand-overs.
-    """
     chosen = moments(found, run.results["verdicts"], origin)
     if not chosen:
         return []
@@ -269,7 +240,6 @@ def _moments(run: StormRun, found: ReportFigures, origin: float) -> list[str]:
 
 
 def _promises(run: StormRun) -> list[str]:
-    """Return the HTML for the section of a test report that lists each guarantee and whether it held in ``run``."""
     parts = ["<h2>What was promised, and what was found</h2>"]
     promised = [one for one in run.results["verdicts"] if one["promised"]]
     names = list(dict.fromkeys(one["workload"] for one in promised))
@@ -291,7 +261,6 @@ def _promises(run: StormRun) -> list[str]:
 
 
 def _result(one: Mapping[str, Any] | None) -> str:
-    """Return the result of one correctness check as short text, for a table cell in a fault-injection test's report."""
     if one is None:
         return ""
     if one["violations"]:
@@ -302,7 +271,6 @@ def _result(one: Mapping[str, Any] | None) -> str:
 
 
 def _faults(run: StormRun, found: ReportFigures) -> list[str]:
-    """Return the table of the faults that were injected."""
     counts = Counter(run.results["faults"] or Counter(fault.kind for fault in found.faults))
     if not counts:
         return ["<h2>Faults</h2><p>There were none in this run.</p>"]
@@ -311,14 +279,11 @@ def _faults(run: StormRun, found: ReportFigures) -> list[str]:
 
 
 def _again(run: StormRun) -> list[str]:
-    """Return the HTML section of a fault-injection test's report that explains how to repeat the test."""
     return [f"<pre>{escape(run.command)}</pre>", _p(AGAIN)]
 
 
 def _table(heads: Sequence[str], rows: Iterable[Sequence[str]], numbers: int = 0, mark: bool = False) -> str:
-    """Return an HTML table."""
-    # `numbers` is how many columns after the first are right-aligned. If `mark` is true, the cells outside the first
-    # column contain results of checks, and are coloured according to the result.
+    """Return a table. ``numbers`` columns after the first are right-aligned, and ``mark`` colours results of checks."""
 
     def cell(tag: str, index: int, content: str) -> str:
         kind = "number" if 0 < index <= numbers else ""

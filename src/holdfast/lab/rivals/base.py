@@ -12,7 +12,7 @@ class AdapterOptions:
     """The options with which a fault-injection test creates its adapter for a third-party lock library."""
 
     url: str
-    """The URL of the lock server, in the format that `holdfast.connect` accepts."""
+    """The engine's URL, as `holdfast.connect` accepts it."""
     ttl_s: float
     who: str
 

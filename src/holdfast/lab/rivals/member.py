@@ -26,7 +26,7 @@ class RivalMember(StormMember):
     """
 
     def connect(self) -> None:
-        """Do nothing. Each thread opens its own connection to the lock server when it first needs one."""
+        """Do nothing. Each thread opens its own connection when it first needs one."""
 
     def disconnect(self) -> None:
         """Do nothing. This worker process has no shared connection to close, because each of
@@ -100,9 +100,6 @@ class RivalCounter(Workload):
         return self.lock
 
     def _gave_up(self, id: str, trouble: Exception) -> None:
-        """Write to the test's event log that the lock request ``id`` failed with the error ``trouble``. Then drop the
-        connection and pause, so that the next attempt starts afresh.
-        """
         self.member.write("gave_up", key=KEY, id=id, why=f"{type(trouble).__name__}: {trouble}"[:200])
         self._reconnect()
         self.member.pause(0.2)

@@ -102,8 +102,6 @@ class KubernetesServer(ServerProcess):
         super().__exit__(kind, error, trace)
         self.etcd.__exit__(kind, error, trace)
 
-    # The following methods call the Kubernetes API.
-
     def request(
         self, method: str, path: str, body: Any = None, timeout_s: float = 30, token: str = ADMIN
     ) -> tuple[int, Any]:
@@ -145,9 +143,10 @@ class KubernetesServer(ServerProcess):
         return name
 
     def kubeconfig(self, namespace: str, user: dict[str, Any] | None = None, port: int = 0) -> Path:
-        """Write a kubeconfig file for this server, and return its path."""
-        # `user` is a dict of credentials, and defaults to the token of the test's worker account. `port`, if given, is
-        # used instead of the server's own port.
+        """Write a kubeconfig file, and return its path.
+
+        ``user`` has the credentials, by default the worker account's token. ``port`` replaces the server's own.
+        """
         cluster = {"server": f"https://127.0.0.1:{port or self.port}", "certificate-authority": str(self.ca)}
         content = {
             "current-context": "test",

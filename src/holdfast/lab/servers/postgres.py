@@ -40,8 +40,7 @@ def prepare(*command: str) -> None:
 
 
 def as_user() -> Any:
-    """Return the arguments that let `subprocess` run a program as the user postgres."""
-    # PostgreSQL refuses to run as root. The result is empty if this process does not run as root.
+    """Return the `subprocess` arguments that run a program as postgres if we are root, which PostgreSQL refuses."""
     if os.geteuid() != 0:
         return {}
     user = pwd.getpwnam("postgres")
@@ -59,9 +58,10 @@ def new_folder() -> Path:
 
 @functools.cache
 def template() -> Path:
-    """Return the path of an initialized PostgreSQL data directory. Each new test server starts from a copy of it."""
-    # Copying is faster than creating a database. The folder is created at the first call, and deleted when this process
-    # ends.
+    """Return an initialized data directory, which is faster to copy than to create anew.
+
+    It is created at the first call, and deleted when this process ends.
+    """
     program, folder = binary("initdb"), new_folder()
     atexit.register(_remove, folder, os.getpid())
     options = ["-A", "trust", "-U", "postgres", "-N", "-E", "UTF8", "--locale=C", "--wal-segsize=1"]
@@ -164,8 +164,6 @@ class PostgresServer(Unprivileged):
         """Replace the data of the stopped PostgreSQL server by an empty database."""
         shutil.rmtree(self.data)
         prepare("cp", "-a", "--reflink=auto", str(template()), str(self.data))
-
-    # PostgreSQL runs as several processes, so the following methods send each Unix signal to all of them.
 
     def family(self) -> list[int]:
         """Return the process ids of the server's main process and its children."""

@@ -71,9 +71,10 @@ _PORTS = list(range(10_000, max(_first_ephemeral_port(), 20_000)))
 
 
 def free_port() -> int:
-    """Return a free local port, a different one at each call."""
-    # The ports come from below the ephemeral range that the operating system uses for outgoing connections, so a
-    # server's port is still free when it restarts.
+    """Return a free local port, a different one at each call.
+
+    It is below the ephemeral range of outgoing connections, so it is still free when its server restarts.
+    """
     while _PORTS:
         port = _PORTS.pop(secrets.randbelow(len(_PORTS)))  # drawn now, so that forked siblings choose different ones
         with contextlib.suppress(OSError), socket.socket() as probe:

@@ -106,9 +106,7 @@ class StormCrew:
         self._numbers = itertools.count(1)
 
     def start(self) -> MemberProcess:
-        """Start one more worker process for the fault-injection test, and return it."""
-        # Its connections go through proxies, with which the test causes faults. Returns without waiting until the
-        # process has connected.
+        """Start one more member, behind proxies, and return it without waiting until it has connected."""
         proxies: list[TcpProxy] = []
         try:
             for host, port in self.target.hosts:
@@ -133,9 +131,10 @@ class StormCrew:
         member.end()
 
     def wait_until(self, condition: Callable[[], Any], what: str, patience_s: float = PATIENCE_S) -> None:
-        """Poll ``condition()`` until it is true, and meanwhile check that the test's processes are still running."""
-        # `what` describes the condition for the error message. Raise `HoldfastError` if the condition is still false
-        # after `patience_s` seconds, or if a process exits by itself.
+        """Wait until ``condition()``, which ``what`` describes, is true.
+
+        Raises `HoldfastError` after ``patience_s``, or if a member exits by itself.
+        """
         until = now() + patience_s
         while not condition():
             self.check()

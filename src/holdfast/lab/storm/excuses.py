@@ -1,15 +1,10 @@
-"""Adjusts the recorded events of a fault-injection test, so that checkers do not report the intended
-effects of faults as violations.
+"""Adjusts a storm's history, so that the intended effects of three faults are not reported as violations.
 
-There is no I/O here. Three faults need an adjustment:
-
-* **kill**: a process may be killed before it can record that its lease has expired. It is treated as having lost the
-lock when the lease expired.
-* **evict**: the test takes a lock from its holder by force, and the holder notices only at its next renewal. The holder
-is treated as having lost the lock when the eviction began. But a holder that needs more than one lease length to notice
-is not excused. Evicting a request that was only waiting changes nothing.
-* **flush**: the test wipes the server's data. All holders lose their locks at that moment, and all stored values become
-empty. Only writes made after the last flush must survive to the end. Fencing tokens must still rise.
+- **kill**: a process may be killed before it records that its lease has expired. It loses the lock at the expiry.
+- **evict**: a holder notices only at its next renewal. It loses the lock when the eviction began, unless it needs more
+  than one TTL to notice. Evicting a waiter changes nothing.
+- **flush**: all holders lose their locks at that moment, and all cells become empty. Only writes after the last flush
+  must survive. Tokens must still rise.
 """
 
 from __future__ import annotations
@@ -23,16 +18,11 @@ from ..checkers.holders import Holders, Name
 from ..history import OUTCOMES, Event, by_time
 
 CELL = "cell "
-"""In a test's recorded events, a ``key`` with this prefix names a value stored on the server, not a lock."""
+"""The prefix of the keys that name cells."""
 
 
 def excused(events: Iterable[Event]) -> list[Event]:
-    """Return the recorded events of a fault-injection test, adjusted so that the expected effects of its faults are
-    not reported as violations.
-
-    For example, if a process was killed before it could record that its lease had expired, the missing event is added.
-    """
-    # The result is sorted by time.
+    """Return the adjusted history, sorted by time."""
     events = list(events)
     flushes = [event for event in events if _is(event, "flush")]
     found = list(_in_epochs(events, flushes)) if flushes else events
@@ -46,11 +36,6 @@ def _is(event: Event, kind: str) -> bool:
 
 
 def _unlogged_expiries(events: list[Event]) -> Iterator[Event]:
-    """Yield a "lost" event for each lock holder that was killed after its lease expired, but
-    before it could log the expiry.
-
-    Otherwise a checker would think that the process held the lock until the kill.
-    """
     holders, until = Holders(), dict[Name, float]()
     for event in events:
         _, ended = holders.follow(event)
@@ -65,26 +50,16 @@ def _unlogged_expiries(events: list[Event]) -> Iterator[Event]:
 def surely_waited(
     claim: ClaimView, capacity: int, before: Iterable[ClaimView], after: Iterable[ClaimView], *, fair: bool
 ) -> bool:
-    """Return whether the lock request ``claim`` was certainly still waiting when a test forcibly
-    removed it from the lock's queue.
-
-    ``before`` and ``after`` are snapshots of the queue around the removal. ``capacity`` is
-    the lock's number of permits.
-    """
-    # Find the rivals of `claim` that appear in both snapshots, since they were there when it was removed. In a FIFO
-    # lock, every earlier request is a rival. Otherwise only holders are.
+    """Return whether ``claim`` certainly still waited when it was evicted, given the queue ``before`` and ``after``."""
+    # A rival in both snapshots was there at the eviction. In a fair queue every earlier claim is a rival; otherwise
+    # only holders are.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
-    # If the other requests left too few permits, `claim` cannot have held the lock when it was removed from the queue.
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
 
 
 def _evictions(events: list[Event]) -> Iterator[Event]:
-    """Yield a "lost" event for each holder that a fault-injection test evicted, that is, removed from
-    the lock's queue by force.
-    """
-    # The "lock acquired" events, grouped by request id. A fencing token would be a bad key: with several Redis servers,
-    # a request's token can change.
+    # By the claim's id, because its token can change on a quorum.
     owns: dict[Name, list[Event]] = {}
     ends: dict[Name, float] = {}
     ttl_s = math.inf
@@ -103,10 +78,6 @@ def _evictions(events: list[Event]) -> Iterator[Event]:
 
 
 def _flushed(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a synthetic "lost" event for each lock that was held when a test wiped the servers' data.
-
-    ``events`` is the recorded history of the test, and ``flushes`` are the events that record the wipes.
-    """
     for flush in flushes:
         holders, asked = Holders(), set[Name]()
         for event in events:
@@ -125,12 +96,7 @@ def _lost(own: Event, at: float, why: str) -> Event:
 
 
 def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield fake log entries that describe a test's deliberate data wipes as ordinary deletes. Without them, the
-    consistency checks would report the lost data as a bug.
-
-    ``flushes`` lists the wipes. Each wipe becomes one delete for every stored value that is used in
-    the test's log, ``events``.
-    """
+    """Yield a "drop" of every opened cell for each flush."""
     for key in _opened(events):
         for number, flush in enumerate(flushes):
             id = f"flush {number} of {key}"
@@ -139,17 +105,11 @@ def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
 
 
 def _opened(events: list[Event]) -> set[Name]:
-    """Return the keys to which any process requested write access, according to a test's logged ``events``."""
     return {event["key"] for event in events if event["what"] == "call" and event["op"] == "open"}
 
 
 def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a test's logged ``events``, giving each key a new name after every deliberate data wipe.
-    ``flushes`` lists the wipes.
-
-    For example, the counter "n" becomes "n (0)", and "n (1)" after the first wipe. It then looks like a new counter, so
-    the wipe is not reported as lost writes.
-    """
+    """Give each never-opened cell a new name at every flush, "n (0)" then "n (1)", so that no writes seem lost."""
     opened = _opened(events)
     ends = {event["id"]: event for event in events if event["what"] in OUTCOMES}
     overlap: set[Name] = set()
@@ -167,8 +127,7 @@ def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
             if first == last:
                 yield {**event, "key": f"{key} ({first})"}
             else:
-                # The database was wiped while this call was running. The call may have used the old data or the new, so
-                # yield one copy of it for each case.
+                # The call overlaps a flush, and may have used the old data or the new.
                 overlap.add(event["id"])
                 for number in range(first, last + 1):
                     yield {**event, "key": f"{key} ({number})", "id": f"{event['id']} ({number})"}

@@ -1,7 +1,6 @@
-"""Injects random faults into a running test, and heals them again. A random seed determines which faults are chosen.
+"""Injects faults, chosen by a seed, into a storm, and heals them.
 
-Each worker process has at most one ongoing fault at a time. After that fault is healed, the process gets time to
-notice which leases it lost.
+A member has at most one fault at a time. Afterwards it gets time to notice which leases it lost.
 """
 
 from __future__ import annotations
@@ -29,18 +28,16 @@ STEPS_S = (-86400.0, -3600.0, -30.0, -1.0, 1.0, 30.0, 3600.0, 86400.0)
 WAYS: tuple[Way, ...] = ("both", "both", "up", "down")
 
 SHARED = ("evict", "restart", "flush")
-"""The faults that are injected on the server, and not into one worker process of the test."""
+"""The faults that hit the engine, not one member."""
 AT_ONCE = ("cut", "step")
-"""The faults that hit a worker process for only an instant, such as a connection reset. The test does
-not have to undo them later.
-"""
+"""The faults that last only an instant, and need no healing."""
 EVICTED = ("holders", "waiter", "waiter", "all")
 HIT_A_HOLDER = 0.5
 LAST_BYTES = 8192
 
 
 def holds_something(journal: Path) -> bool:
-    """Return whether a test process currently holds a lock, judging by the last events in its log file ``journal``."""
+    """Return whether a member holds a lock, judging by the end of its ``journal``."""
     held: set[str] = set()
     with contextlib.suppress(OSError), journal.open("rb") as file:
         file.seek(max(0, file.seek(0, 2) - LAST_BYTES))
@@ -55,9 +52,7 @@ def holds_something(journal: Path) -> bool:
 
 
 class Nemesis:
-    """The fault injector of a test. It causes random faults, such as killed processes, while the
-    test's processes use locks.
-    """
+    """The fault injector of a storm."""
 
     def __init__(self, plan: StormPlan, crew: StormCrew, client: Client, keys: list[str]) -> None:
         self.plan, self.crew, self.client, self.keys = plan, crew, client, keys
@@ -65,7 +60,7 @@ class Nemesis:
         self.counts: Counter[str] = Counter()
         self._faults = [fault for fault in plan.faults if keys or fault != "evict"]
         self._first = self.chance.sample(self._faults, len(self._faults))
-        # The scheduled ends of injected faults, each as (time, name of the affected worker process, function to call).
+        # The scheduled ends of faults: (time, member's name, function to call).
         self._later: list[tuple[float, str, Callable[[], None]]] = []
         self._recovers_until: dict[str, float] = {}
 
@@ -81,7 +76,6 @@ class Nemesis:
             time.sleep(0.01)
 
     def _inject(self) -> None:
-        """Inject a randomly chosen fault, such as a killed process, into the running test."""
         faults = self._faults
         (fault,) = self._first[-1:] or self.chance.choices(faults, [FAULTS[name].weight for name in faults])
         away = {name for _, name, _ in self._later}
@@ -97,11 +91,7 @@ class Nemesis:
             self._first.pop()
 
     def _victim(self, free: list[MemberProcess]) -> MemberProcess:
-        """Choose a random process as the target of the next injected fault.
-
-        ``free`` lists the candidates: the processes that have no fault at present. With a probability of 50 %, the
-        choice is limited to those that hold a lock, if there are any.
-        """
+        """Choose one of ``free``; half of the time a holder, if there is one."""
         hit = self.chance.random() < HIT_A_HOLDER
         holders = [member for member in free if hit and holds_something(self.crew.folder / f"{member.name}.jsonl")]
         return self.chance.choice(holders or free)
@@ -111,80 +101,52 @@ class Nemesis:
         self._run_due_steps(float("inf"))
 
     def _run_due_steps(self, at: float) -> None:
-        """Run the scheduled callbacks that are due by the time ``at``. Each one ends an injected fault, for example by
-        resuming a paused process.
-        """
         for step in sorted(self._later, key=lambda step: step[0]):
             if step[0] <= at:
                 self._later.remove(step)
                 step[2]()
 
     def _after(self, delay_s: float, member: MemberProcess, step: Callable[[], None]) -> None:
-        """Schedule the end of a fault that was injected into the worker process ``member``: call
-        ``step()`` in ``delay_s`` seconds.
-        """
         self._later.append((now() + delay_s, member.name, step))
 
     def _let_recover(self, member: MemberProcess) -> None:
-        """Exempt the test process ``member`` from further faults until it has had time to renew its leases, or to
-        notice that it has lost them.
-        """
-        # A process needs time after a fault to notice and record which locks it has lost. Killing it
-        # too soon would prevent that.
+        # A kill that came too soon would keep the member from noticing and recording which leases it lost.
         self._recovers_until[member.name] = now() + self.crew.target.expiry_s
 
     def _has_recovered(self, member: MemberProcess) -> bool:
         return self._recovers_until.get(member.name, 0.0) < now()
 
     def _fault_length_s(self) -> float:
-        """Return a random duration in seconds for an injected fault. It is usually long
-        enough for a lease to expire.
-        """
+        """Draw the length of a fault. It is usually long enough for a lease to expire."""
         return self.chance.uniform(0.5, 2.0) * self.crew.target.expiry_s
 
     def _fault(self, kind: str, of: str, **more: Any) -> None:
-        """Write to a fault-injection test's event log that a fault of this ``kind`` begins. The argument ``of`` is the
-        fault's target, such as a process name.
-        """
         self.crew.write("fault", kind=kind, of=of, **more)
 
     def _healed(self, kind: str, member: MemberProcess) -> None:
-        """Write to the test's event log that an injected fault of this ``kind`` has ended. The affected process
-        ``member`` is then spared further faults for a while.
-        """
         self.crew.write("healed", kind=kind, of=member.name)
         self._let_recover(member)
 
-    # The following methods inject faults into a single worker process.
-
     def _kill(self, member: MemberProcess) -> None:
-        """Inject a fault: kill the test process ``member``, and schedule the start of a
-        replacement after a random delay.
-        """
         self._fault("kill", member.name)
         self.crew.kill(member)
         self._after(self.chance.uniform(0.1, 3.0), member, lambda: self._replace(member, "kill"))
 
     def _replace(self, member: MemberProcess, kind: str) -> None:
-        """Replace a process that an injected fault has ended."""
         self.crew.write("healed", kind=kind, of=member.name)
         self.crew.start()
 
     def _leave(self, member: MemberProcess) -> None:
-        """Tell the test's worker process ``member`` to release its locks and exit. This is the fault called "leave"."""
-        # Even this orderly exit is recorded as a fault, because the process is killed if it takes too long, and
-        # may still hold locks then.
+        # An orderly exit counts as a fault too: a member that takes too long is killed, and may still hold locks then.
         self._fault("leave", member.name)
         member.send("finish")
         self._after(self.crew.target.expiry_s, member, lambda: self._restart_after_exit(member))
 
     def _restart_after_exit(self, member: MemberProcess) -> None:
-        """Restart the worker process ``member``, which was told to exit. Kill it first if it has not exited yet."""
         self.crew.kill(member)
         self._replace(member, "leave")
 
     def _pause(self, member: MemberProcess) -> None:
-        """Pause a process (SIGSTOP), and let it continue after a while."""
         self.crew.write("paused", who=member.name)
         member.pause()
         self._after(self._fault_length_s(), member, lambda: self._resume(member))
@@ -195,26 +157,17 @@ class Nemesis:
         self._let_recover(member)
 
     def _step(self, member: MemberProcess) -> None:
-        """Make the wall clock of the worker process ``member`` jump forward or back, by a random
-        amount from a second to a day.
-        """
         by_s = self.chance.choice(STEPS_S)
         self._fault("step", member.name, by_s=by_s)
         member.send(f"step {by_s}")
 
-    # The following methods inject faults into the network connections of a single test process.
-
     def _cut(self, member: MemberProcess) -> None:
-        """Inject a network fault: reset all TCP connections between the test's worker process
-        ``member`` and the lock servers.
-        """
         self._fault("cut", member.name)
         for proxy in member.proxies:
             proxy.cut()
         self._healed("cut", member)
 
     def _silence(self, member: MemberProcess) -> None:
-        """Block the network traffic of a process for a while, in one direction or both."""
         way: Way = self.chance.choice(WAYS)
         self._fault("silence", member.name, way=way)
         for proxy in member.proxies:
@@ -222,7 +175,6 @@ class Nemesis:
         self._after(self._fault_length_s(), member, lambda: self._let_flow("silence", member))
 
     def _slow(self, member: MemberProcess) -> None:
-        """Delay the network traffic of a process for a while."""
         delay_s = round(self.chance.uniform(0.02, 0.4), 3)
         self._fault("slow", member.name, delay_s=delay_s)
         for proxy in member.proxies:
@@ -230,17 +182,12 @@ class Nemesis:
         self._after(self._fault_length_s(), member, lambda: self._let_flow("slow", member))
 
     def _let_flow(self, kind: str, member: MemberProcess) -> None:
-        """End an injected network fault of the test process ``member``, so that its traffic flows normally again."""
         for proxy in member.proxies:
             proxy.heal()
         self._healed(kind, member)
 
-    # The following faults affect the lock servers or their data, rather than a single client process.
-
     def _evict(self) -> None:
-        """Inject a fault by forcibly removing clients from a randomly chosen lock: its holders, one of
-        its waiters, or all of them.
-        """
+        """Evict the holders of a random lock, one of its waiters, or all its claims."""
         key, whom, at = self.chance.choice(self.keys), self.chance.choice(EVICTED), now()
         kind, _colon, name = key.partition(":")
         chosen: list[FoundClaim] = []

@@ -1,11 +1,10 @@
-"""Records when a worker process of a fault-injection test acquires and loses locks, using the event
-hooks of its holdfast client.
+"""Records in the history when a member of a storm acquires and loses locks.
 
 A process must never seem to hold a lock for longer than it really did. Therefore:
 
 * An acquisition is recorded only after the process has learned of it.
 * The loss of a lock is recorded before the process reacts to it.
-* A release is recorded before it is sent to the server.
+* A release is recorded before it is sent.
 * If a lease expired while the process was paused, the loss is recorded with the time of expiry.
 """
 
@@ -26,43 +25,28 @@ from ...hooks.event import ENDS
 from ..history import Writer
 
 WHY = {"released": "released", "handed_over": "released", "lost": "told"}
-"""Maps each client event that ends a lease to the reason that is written to the test's log. The reason "told" means
-that the holder was told it had lost the lock.
-"""
+"""The ``why`` of a ``lost`` event, by the client's event that ends the lease."""
 
 INTERNAL_KINDS = ("assign", "partitions")
-"""The kinds of locks that holdfast uses internally to assign partitions. Tests do not record them.
-
-The test's hook is called only after such a lock has been released. In the test's log, the lock would seem to be
-held for longer than it was.
-"""
+"""These are not recorded: the hook is called only after their release, so they would seem to be held for too long."""
 
 
 class Recorder:
-    """A client's event hook that writes to a test's log when the client requests, acquires and loses locks.
-
-    The client must have at most one request per lock at a time.
-    """
+    """An event hook that writes the history. The client must have at most one claim per lock at a time."""
 
     def __init__(self, write: Writer) -> None:
         self.write = write
         self.session: Session | None = None
-        # Maps the name of each lock that this client is waiting for to the request's id in the test's event log.
+        # The id of the pending `ask`, by key.
         self._asks: dict[str, str] = {}
-        # The locks that this client holds now, by lock request id. Each value is a pair: the id to use in log entries,
-        # and the state of the lease.
+        # (id in the history, claim state), by the claim's id.
         self._held: dict[str, tuple[str, ClaimState]] = {}
         self._numbers = itertools.count(1)
 
     def new_id(self) -> str:
-        """Return a unique id for a request in the test's event log."""
         return f"{self.write.who}.{next(self._numbers)}"
 
     def ask(self, key: str, weight: int = 1) -> None:
-        """Write an event to the test's log, saying that this client requests the lock ``key``.
-
-        ``weight`` is the number of permits requested, as for a semaphore.
-        """
         self._asks[key] = id = self.new_id()
         self.write("ask", key=key, id=id, **({} if weight == 1 else {"weight": weight}))
 
@@ -72,13 +56,8 @@ class Recorder:
             self.write("gave_up", key=key, id=id, why=why)
 
     def __call__(self, event: Event) -> None:
-        """Write a lock event, such as an acquisition or a loss, to the history file that is checked after the test.
-
-        The holdfast client calls this hook for each of its events.
-        """
         key = event.turnstile.address
-        # Leave holdfast's internal locks out of the test's event log. Also leave out requests that take no permits,
-        # such as joining a group. They cannot violate mutual exclusion.
+        # Claims without weight, such as a group's members, cannot violate mutual exclusion.
         if event.turnstile.kind in INTERNAL_KINDS or not event.claim.weight:
             return
         if event.kind == "waiting" and key in self._asks:
@@ -111,23 +90,18 @@ class Recorder:
             self.write("parted", key=key)
 
     def releasing(self, lease: LeaseBase) -> None:
-        """Write to the test's history file that this client is about to release the lock that
-        it holds through ``lease``.
-        """
+        """Record that ``lease`` is about to be released."""
         assert self.session is not None
         self._record_lost(claim_state_of(self.session, lease).claim.id, "released")
 
     def releasing_key(self, key: str) -> None:
-        """Write to a fault-injection test's event log that this client is releasing the lock named ``key``. Call this
-        just before the actual release.
-        """
+        """Record that the lock ``key`` is about to be released."""
         for claim_id, (_, claim_state) in list(self._held.items()):
             if claim_state.turnstile.address == key:
                 self._record_lost(claim_id, "released")
 
     def _record_lost(self, claim_id: str, why: str) -> None:
-        """Record that this client no longer holds a lock."""
-        # If the lease has already expired, the event is recorded with the time of expiry instead of the current time.
+        """Record the end of a lease, at its deadline if that has passed."""
         if (held := self._held.pop(claim_id, None)) is not None:
             id, claim_state = held
             at = now()
@@ -148,15 +122,13 @@ class Recorder:
             self.write("lost", at=claim_state.deadline, key=claim_state.turnstile.address, id=id, why="deadline")
 
     def _record_own(self, key: str, event: Event) -> None:
-        """Write an ``own`` event to the test's history, to record that this client has acquired the lock ``key``."""
         assert self.session is not None
         claim_state, at = self.session.claim_states.get(event.claim.id), now()
         if claim_state is None or at >= claim_state.deadline:  # the lease is over already
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # The code that checks the test log expects a request before every acquisition. Some locks are assigned
-            # without a request, such as those of partitions, so log one now.
+            # The checkers expect an `ask` before every `own`, and partitions come without one.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state
@@ -167,31 +139,21 @@ class Recorder:
 
     @contextlib.contextmanager
     def call(self, op: str, key: str, **given: Any) -> Generator[dict[str, Any]]:
-        """Record one operation on a stored value in the test's history, with its outcome. The caller performs the
-        operation inside the ``with`` block.
-
-        ``op`` is the kind of operation, such as "put", and ``key`` is the name of the value. The caller can add results
-        to the yielded dictionary, and they are recorded too.
-        """
+        """Record the operation in the ``with`` block and its outcome. Results added to the dict are recorded too."""
         id = self.new_id()
         result: dict[str, Any] = {"id": id}
         self.write("call", op=op, key=key, id=id, **given)
         try:
             yield result
         except HoldfastError as trouble:
-            # Only holdfast's own errors go into the test's event log. After any other exception, the operation has no
-            # logged result, as if the process had died.
+            # After any other exception the operation has no outcome, as if the process had died.
             self.write(outcome(op, trouble), id=id, why=type(trouble).__name__)
             raise
         self.write("done", **result)
 
 
 def outcome(op: str, trouble: HoldfastError) -> str:
-    """Classify the error ``trouble`` that the operation ``op`` raised, so that its outcome can be
-    recorded in a test's history.
-    """
-    # "refused" means that the server rejected a stale lock holder. "failed" means that another error kept the operation
-    # from taking effect. "unknown" means that it may have succeeded despite the error.
+    """Return the outcome, as `history` defines it, of an operation that raised ``trouble``."""
     if isinstance(trouble, StaleToken):
         return "unknown" if trouble.maybe_written else "refused"
     if isinstance(trouble, LeaseLost):

@@ -1,8 +1,4 @@
-"""Runs one fault-injection test from start to end.
-
-It starts the worker processes, injects faults and heals them. Then it gives the workers time to recover, and
-checks the recorded events.
-"""
+"""Runs one storm: starts the members, injects and heals faults, lets the members recover, and checks the history."""
 
 from __future__ import annotations
 
@@ -34,10 +30,7 @@ from .workloads import WORKLOADS, Workload
 from .workloads.base import WAIT_S
 
 PATIENCE_S = 5.0
-"""How many seconds the main process of a fault-injection test keeps retrying a failed request to the server.
-
-It is generous, because a long test is wasted if reading its results times out on a busy machine.
-"""
+"""Generous, because a long storm is wasted if reading its results times out on a busy machine."""
 
 CALM_S = 1.0
 """How long the members of another library's storm go on after the last fault, beyond the expiry of a lease."""
@@ -45,18 +38,12 @@ CALM_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class CheckedWorkload:
-    """The result of one correctness check in a fault-injection test.
-
-    ``workload`` names the scenario that was checked, such as incrementing a shared counter.
-    ``verdict`` is what the check found.
-    """
+    """The verdict of one checker on one workload."""
 
     workload: str
     verdict: Verdict
     promised: bool
-    """Whether holdfast guarantees that this check passes. It is False for checks of data that the test keeps in
-    ordinary files. Such data has no fencing, so a lock alone cannot protect it.
-    """
+    """Whether holdfast guarantees that the check passes. No lock can protect plain files, which have no fence."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +56,7 @@ class StormOutcome:
     faults: Counter[str]
     seconds: float
     acquired: Counter[str]
-    """How many times locks were acquired, counted separately for each of the test's workloads."""
+    """How many times locks were acquired, by workload."""
     judged: list[CheckedWorkload]
 
     @property
@@ -110,10 +97,9 @@ def workload_types(plan: StormPlan) -> list[type[Workload]]:
 def run(
     plan: StormPlan, target: StormTarget, folder: Path, check: Callable[[], None], say: Callable[[str], None]
 ) -> StormOutcome:
-    """Run the fault-injection test ``plan`` against the lock servers ``target``. Return its results, and also write
-    them to ``folder``.
+    """Run a storm, and write its results to ``folder``.
 
-    ``check`` is called frequently, and may raise an exception to abort the test. ``say`` shows a message to the user.
+    ``check`` is called often, and may raise to abort. ``say`` shows a message to the user.
     """
     raw = folder / "raw"
     options: dict[str, Any] = {
@@ -151,9 +137,6 @@ def run(
 
 
 def _start(plan: StormPlan, target: StormTarget, kinds: Sequence[type[Workload]]) -> dict[str, Any]:
-    """Build the fields of the "start" event, with which a fault-injection test records its settings,
-    such as its seed and faults.
-    """
     return {
         "version": history.VERSION,
         "workload": ", ".join(plan.workloads),
@@ -172,9 +155,6 @@ def _start(plan: StormPlan, target: StormTarget, kinds: Sequence[type[Workload]]
 def _finish_calmly(
     crew: StormCrew, client: Client, kinds: Sequence[type[Workload]], say: Callable[[str], None]
 ) -> None:
-    """End a fault-injection test: let its worker processes (``crew``) run without faults for a while, then
-    tell them to finish and wait.
-    """
     crew.wait_until(lambda: all(member.has_reported("ready") for member in crew.members), "the newest members run")
     if any("agreement" in kind.checkers for kind in kinds):
         observe(crew, client, kinds, say)
@@ -196,12 +176,7 @@ def _finish_calmly(
 def _record_final_state(
     crew: StormCrew, client: Client, target: StormTarget, kinds: Sequence[type[Workload]], options: dict[str, Any]
 ) -> None:
-    """Record the final state at the end of a fault-injection test: each lock's queue, and the
-    values left on the server.
-
-    ``kinds`` are the test's workload classes, which say what to read. ``crew`` manages the worker processes and writes
-    the test's log. ``target`` describes the servers under test.
-    """
+    """Record the final queues and values."""
     # First wait until the locks of killed processes have expired.
     until = now() + 1.5 * target.expiry_s + 5
     keys = {key for kind in kinds for key in kind.turnstiles}
@@ -216,11 +191,6 @@ def _record_final_state(
 
 
 def _claims(client: Client) -> dict[str, list[int]]:
-    """Return the fencing tokens of all holders and waiters, for every lock on the server that
-    ``client`` is connected to.
-
-    For example: ``{"lock:invoice": [7, 8]}``. A waiter gets its token when it starts to wait.
-    """
     session = client.session
     found = drive(session.call(session.engine.list("")))
     snapshots = [drive(session.call(session.engine.look(turnstile))) for turnstile in found]
@@ -228,9 +198,6 @@ def _claims(client: Client) -> dict[str, list[int]]:
 
 
 def _clean(client: Client, kinds: Sequence[type[Workload]], namespace: str, say: Callable[[str], None]) -> None:
-    """Delete the data that a fault-injection test stored on the server. If that fails,
-    tell the user through ``say``.
-    """
     try:
         for cell in [cell for kind in kinds for cell in kind.cells]:
             client.cell(cell).drop()
@@ -239,11 +206,7 @@ def _clean(client: Client, kinds: Sequence[type[Workload]], namespace: str, say:
 
 
 def judge(plan: StormPlan, title: str, folder: Path, faults: Counter[str], seconds: float) -> StormOutcome:
-    """Evaluate a finished fault-injection test, and return its outcome.
-
-    The events that all processes recorded in ``folder`` are merged into one file, and checked against
-    the guarantees of the locks.
-    """
+    """Merge the members' histories in ``folder``, check them, and write the verdicts."""
     events = history.read(folder / "raw").events
     history.write(folder / "history.jsonl", events)
     judged: list[CheckedWorkload] = []

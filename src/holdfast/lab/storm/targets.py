@@ -1,6 +1,4 @@
-"""The servers against which a fault-injection test can run. They are either started for the test, or already
-running and given by a URL.
-"""
+"""The servers that a storm runs against: started for it, or given by a URL."""
 
 from __future__ import annotations
 
@@ -33,56 +31,40 @@ TTL_S = 2.0
 
 @dataclass(slots=True)
 class StormTarget:
-    """The lock servers that a fault-injection test (a storm) runs against, with their URL
-    and the lease length to use.
-    """
+    """The servers of one storm, with their URL and the TTL to use."""
 
     title: str
     url: str
     ttl_s: float
     expiry_s: float
-    """The longest time, in seconds, for which a lock can stay held after its holder has died."""
-    # The server processes that the test has started and may kill. Servers that were already running are not listed.
+    """How long a lock can stay held after its holder has died."""
+    # Only the servers that the storm has started, and may kill.
     servers: Sequence[ServerProcess] = ()
     flushes: bool = False
     url_by_port: Callable[[int], str] | None = None
-    """A function that takes a proxy's port, and returns a URL for reaching the lock server through that proxy.
-
-    It is set only if ``url`` contains no host and port to replace. For example, Kubernetes keeps
-    them in a kubeconfig file.
-    """
+    """Returns the URL for a proxy's port. It is set only if ``url`` has no host and port to replace (Kubernetes)."""
 
     @property
     def hosts(self) -> list[Address]:
-        """The host and port of each lock server under test, for putting fault-injecting proxies in front of them. The
-        list is empty if these servers cannot be proxied.
-        """
+        """The addresses to put proxies in front of; empty if the servers cannot be proxied."""
         return hosts_in(self.url) if self.url_by_port is None else [("127.0.0.1", self.servers[0].port)]
 
     def through(self, ports: Mapping[Address, int]) -> str:
-        """Return a URL that reaches the test's lock servers through fault-injecting proxies. ``ports`` maps each
-        server's address to the port of its proxy.
-        """
+        """Return a URL that goes through proxies. ``ports`` has the proxy's port for each address."""
         return proxied(self.url, ports) if self.url_by_port is None else self.url_by_port(ports[self.hosts[0]])
 
 
 class StormSite(NamedTuple):
-    """A kind of lock server, such as Redis, that a fault-injection test (a storm) can start for itself."""
+    """A kind of server that a storm can start."""
 
     title: str
     serve: Callable[[Path], Any] | None = None
-    """A function that takes a folder for data files, and returns a context manager that runs the lock servers. None for
-    SQLite, which needs no server.
-    """
+    """Takes a folder for data, and returns a context manager that runs the servers. None for SQLite."""
     least_ttl_s: float = 0.1
     expiry_s: Callable[[float], float] = lambda ttl_s: ttl_s
-    """A function that takes the lease TTL, and returns how long a dead process's lock can stay
-    held. Both are in seconds.
-    """
+    """Takes the TTL, and returns how long a dead holder's lock can stay held."""
     url: Callable[[Any, float], str] = lambda servers, ttl_s: servers.url
-    """A function that takes the running servers and the lease TTL, and returns the URL to connect to.
-    ZooKeeper needs the TTL in its URL.
-    """
+    """Takes the running servers and the TTL, and returns their URL."""
     flushes: bool = False
     """Whether the servers can be made to lose all their data."""
     environment: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext
@@ -90,14 +72,10 @@ class StormSite(NamedTuple):
 
 
 def _redis(folder: Path) -> RedisServer:
-    """Return a Redis test server that keeps its data in ``folder`` and syncs each write to disk."""
     return RedisServer(folder, *SYNCED)
 
 
 def _quorum(folder: Path) -> QuorumServers:
-    """Return three independent Redis servers, for testing locks that need a majority of them. Each server
-    syncs every write to disk.
-    """
     return QuorumServers(folder, *SYNCED, count=3)
 
 
@@ -131,39 +109,21 @@ def _direct_url(server: Any, ttl_s: float) -> str:
 
 
 def _session_url(server: Any, ttl_s: float) -> str:
-    """Return the URL of ``server`` with the lease length ``ttl_s`` added as an option.
-
-    This is for servers such as ZooKeeper, where a lease lasts as long as the client's session. Its length must
-    therefore be set when connecting.
-    """
+    """Return the URL for an engine whose TTL is that of its session, and so is set when connecting."""
     return f"{server.url}?ttl_s={ttl_s:g}"
 
 
 def _observed_expiry_s(ttl_s: float) -> float:
-    """Return the longest time, in seconds, for which a dead process's lock can stay held if
-    leases last ``ttl_s`` seconds.
-
-    This is for engines such as S3, which cannot expire leases. There, a waiting client uses its own clock to
-    decide that a lease has expired.
-    """
-    # A waiting client may notice a dead lock holder's last renewal up to one TTL late. It then waits another TTL before
-    # it treats the lease as expired. So the worst case is two TTLs.
+    """Return the expiry where waiters time it: they may see the last renewal one TTL late, and then wait another."""
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 
 def _etcd_expiry_s(ttl_s: float) -> float:
-    """Return how many seconds etcd may take, at most, to free a dead process's locks. ``ttl_s`` is
-    the lease length in seconds.
-    """
-    # A dead process's lock lasts as long as its etcd lease, which holdfast sets to 1.25 * ttl_s. Rounding up to whole
-    # seconds can add 1 s, and etcd can be 0.5 s late in expiring it.
+    # The etcd lease lasts 1.25 * ttl_s. Rounding up can add 1 s, and etcd can expire it 0.5 s late.
     return 1.25 * ttl_s + 1.5
 
 
 def _session_expiry_s(ttl_s: float) -> float:
-    """Return the longest time, in seconds, for which ZooKeeper keeps the locks of a dead process whose
-    lease length was ``ttl_s``.
-    """
     # holdfast's session timeout is 1.5 * ttl_s + 1.5 seconds, and ZooKeeper may expire a session up to 0.5 s late.
     return 1.5 * ttl_s + 2.0
 
@@ -184,13 +144,10 @@ SITES = {
     "s3": StormSite("S3 (MinIO)", S3Server, expiry_s=_observed_expiry_s, url=_new_url, environment=local_credentials),
     "consul": StormSite("Consul", ConsulServer, expiry_s=_observed_expiry_s),
 }
-"""The kinds of lock servers that a fault-injection test can start for itself, by name."""
 
 
 def existing_target(url: str, ttl_s: float = TTL_S) -> StormTarget:
-    """Return a `StormTarget` for running a fault-injection test against servers that are already running at ``url``.
-    Raises an error if the URL is invalid.
-    """
+    """Return the target for servers that already run at ``url``. Raises an error if the URL is invalid."""
     url = SecretUrl(url)
     capabilities = engine_for(url).capabilities
     if capabilities.scope == "process":

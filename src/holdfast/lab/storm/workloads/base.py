@@ -17,10 +17,10 @@ WAIT_S = 20.0
 
 
 class Workload:
-    """An activity that each process of a fault-injection test repeats in a loop, such as incrementing a counter."""
+    """An activity that each member of a storm repeats, such as incrementing a counter.
 
-    # The constructor does no I/O. It raises `Unsupported` if the engine under test lacks a
-    # feature that this workload needs.
+    The constructor does no I/O. It raises `Unsupported` if the engine lacks something that the workload needs.
+    """
 
     name: ClassVar[str]
     """The name that users give on the command line."""
@@ -29,30 +29,23 @@ class Workload:
     checkers: ClassVar[tuple[str, ...]]
     """The names of the checkers that judge this workload's history."""
     capacities: ClassVar[dict[str, int]] = {}
-    """The number of permits of each lock that allows several holders, such as a semaphore. Locks that are
-    not listed have one permit.
-    """
+    """The capacities of the turnstiles, where they are not 1."""
     needs: ClassVar[tuple[str, ...]] = ("cells",)
-    """The features that the engine under test must support, as names of fields of `Capabilities`."""
+    """The fields of `Capabilities` that must be true."""
     turnstiles: ClassVar[tuple[str, ...]]
-    """The locks that this workload uses, each written as ``kind:name``.
-
-    The test may evict their holders as an injected fault. After the test, nobody may still hold them or wait for them.
-    """
+    """The turnstiles, as ``kind:name``. Their claims may be evicted, and none may be left after the storm."""
     also_watched: ClassVar[tuple[str, ...]] = ()
     """Further turnstiles on which members and engine must agree. Nobody is evicted from them."""
     waits_long: ClassVar[bool] = False
     """Whether a turn may wait for long. A member that finishes closes its client without waiting for that turn."""
     cells: ClassVar[tuple[str, ...]] = ()
-    """The names of the values that this workload stores on the server. They are deleted after the test."""
+    """The workload's cells, which are deleted after the storm."""
     fenced: ClassVar[str] = ""
-    """The prefix for the names of this workload's values that are protected by fencing tokens. The test's history
-    records operations under those names.
-    """
+    """The prefix of the keys, in the history, of fenced values."""
     bare: ClassVar[tuple[str, ...]] = ()
-    """The names, in the test's history, of the data that this workload keeps in bare files, without fencing.
+    """The keys, in the history, of data in bare files.
 
-    A process whose lease has expired can still overwrite such a file, so updates may be lost.
+    An expired holder can overwrite those, so updates may be lost.
     """
 
     def __init__(self, member: StormMember) -> None:
@@ -61,14 +54,14 @@ class Workload:
         self.prepare(member.client)
 
     def prepare(self, client: Client) -> None:
-        """Create the locks and other objects that this workload uses during the fault-injection test."""
+        """Create the locks and other objects that the workload uses."""
 
     def turn(self) -> None:
-        """Run one iteration of this test workload, such as one increment of a counter."""
+        """Run one iteration, such as one increment."""
         raise NotImplementedError
 
     def end(self) -> None:
-        """Close everything that this test workload has opened. Called after its last iteration."""
+        """Close what the workload has opened, after its last turn."""
 
     @classmethod
     def lacks(cls, capabilities: Capabilities) -> str:
@@ -82,18 +75,12 @@ class Workload:
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether ``key`` names a lock or a server-side value that this test workload uses.
-
-        Some workloads also write local files. Those have their own consistency check, so their names give False.
-        """
+        """Return whether ``key`` is one of the workload's turnstiles or fenced values. Bare files are checked apart."""
         return key in (*cls.turnstiles, *cls.also_watched) or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Read the final values from the server at the end of a fault-injection test, such as a counter's total.
-
-        Yield one dict per value, to be added to the test's log.
-        """
+        """Read the final values, and yield the fields of a ``final`` event for each."""
         yield from ()
 
     @contextlib.contextmanager
@@ -106,11 +93,7 @@ class Workload:
 
     @contextlib.contextmanager
     def holding(self, key: str, take: Callable[[], Lease], weight: int = 1) -> Generator[Lease | None]:
-        """Hold the lock ``key`` during a ``with`` block, and record that in the test's event log.
-
-        ``take()`` must acquire the lock, with ``weight`` permits if it is a semaphore. Yield the lease, or None if
-        acquiring failed.
-        """
+        """Hold the lock ``key``, which ``take()`` acquires, and record that. Yield None if acquiring failed."""
         since = now()
         self.recorder.ask(key, weight)
         try:

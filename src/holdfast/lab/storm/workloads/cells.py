@@ -1,8 +1,4 @@
-"""A workload that tests the linearizability of a `Cell`, a stored value that only a lock's latest holder may write.
-
-Worker processes acquire the lock, open the value for writing, write it and read it. Sometimes a process deliberately
-tries this with a lease that has already ended.
-"""
+"""A workload that tests the linearizability of a cell, sometimes with a lease that has already ended."""
 
 from __future__ import annotations
 
@@ -26,10 +22,7 @@ MOST_PUTS = 3
 
 
 class CellWorkload(Workload):
-    """A test in which processes write a stored value that only the latest holder of a lock may change.
-
-    Processes sometimes also write after their lease has ended, to test that stale writes are refused.
-    """
+    """Members acquire a lock, open the cell, write and read it, and sometimes try that with an ended lease."""
 
     name = "cells"
     title = "write and read a value that a lock protects, sometimes after the lease has ended"
