@@ -21,26 +21,19 @@ STDOUT, STDERR = 1, 2
 PIECE_BYTES = 1 << 16
 
 PIPE_BYTES = 1 << 20
-"""The largest capacity that a pipe is assumed to have, in bytes, even if a child process enlarges it. Reading this much
-is enough to drain a full pipe.
-"""
+"""The largest capacity that a pipe is assumed to have, even if a child enlarges it."""
 
 LEFT_S = 0.2
-"""How many seconds to wait, after a command has ended, for its background processes to finish writing output. Some need
-only a moment, such as bash's process substitution ``>(…)``.
-"""
+"""How long a command's background processes, such as bash's ``>(…)``, get to finish their output after it ends."""
 
 POLL_MS = 200
-"""The poll timeout, in milliseconds, of the thread that copies a command's output from pipes to files. After each poll,
-the thread checks whether it can exit.
-"""
+"""How often the copying thread checks whether it can exit."""
 
 
 class CapturedStream:
-    """The stdout or stderr of a subprocess, captured in a temporary file to be printed later.
+    """A command's stdout or stderr in a temporary file.
 
-    The attribute ``entry`` is the file descriptor to give to the subprocess. ``printed`` counts the captured bytes
-    that have been printed so far.
+    ``entry`` is the descriptor to give to the command, and ``printed`` counts the bytes printed so far.
     """
 
     def __init__(self, files: contextlib.ExitStack) -> None:
@@ -57,9 +50,7 @@ class CapturedStream:
             self._entry = files.enter_context(open(self.entry, "wb", buffering=0))  # noqa: SIM115
 
     def close_entry(self) -> None:
-        """Close this process's copy of the write end of the pipe that captures a command's output. The pipe then
-        reaches end of file once the command and its children have closed theirs.
-        """
+        """Close our copy of the pipe's write end, so that it ends once the command and its children close theirs."""
         if self._entry is not None:
             self._entry.close()
 
@@ -82,13 +73,10 @@ class CapturedStream:
         self.printed = copy(self.file, self.printed, None, target)
 
     def pass_on(self, target: int) -> None:
-        """Stop capturing this output stream, and start a background ``cat`` process that forwards the rest of it to the
-        file descriptor ``target``. That way the output still arrives after this process has exited.
-        """
+        """Let a background ``cat`` forward the rest to ``target``, so that it arrives even after this process exits."""
         if self.pipe is not None:
             os.set_blocking(self.pipe.fileno(), True)
-            # Start `cat` as a background job of a shell, to copy the pipe to `target`. The shell exits at once, so
-            # `subprocess.run` does not block until `cat` ends.
+            # The shell exits at once, so `subprocess.run` does not wait for `cat`.
             code = "exec 3<&0; command -p cat <&3 2>/dev/null &"
             subprocess.run(["/bin/sh", "-c", code], stdin=self.pipe, stdout=target, check=False)
             self.pipe = None
@@ -130,10 +118,7 @@ class CapturedOutput:
             return bool(self._open_pipes())
 
     def print_rest(self) -> None:
-        """Print the output of background processes that a job's command left running when it exited.
-
-        What they have written so far is printed now. Anything later is printed as soon as it arrives.
-        """
+        """Print what the command's background processes have written, and forward whatever they write later."""
         with self._lock:
             self._take()
             for stream, target in ((self.stderr, STDERR), (self.stdout, STDOUT)):
@@ -147,9 +132,6 @@ class CapturedOutput:
             self._files.close()
 
     def _copy(self) -> None:
-        """Copy the command's output from its stdout and stderr pipes to temporary files,
-        until both pipes are closed.
-        """
         while True:
             with self._lock:
                 self._take()
@@ -174,16 +156,13 @@ class CapturedOutput:
 
 
 def cannot_keep(error: OSError) -> HoldfastError:
-    """Return the exception to raise if a command's output cannot be saved in a temporary file because of ``error``."""
     return HoldfastError(
         f"the output of CMD cannot be kept in a temporary file: {error.strerror}; set TMPDIR to use another folder"
     )
 
 
 def copy(source: IO[bytes], start: int, end: int | None, target: int) -> int:
-    """Copy the bytes from ``start`` to ``end`` of the file ``source`` to the file descriptor ``target``. If ``end`` is
-    None, copy to the end of the file. Return the offset at which the copy stopped.
-    """
+    """Copy from ``start`` to ``end``, or to the file's end if that is None. Return the offset reached."""
     while end is None or start < end:
         size = PIECE_BYTES if end is None else min(PIECE_BYTES, end - start)
         if hasattr(os, "pread"):
@@ -199,7 +178,6 @@ def copy(source: IO[bytes], start: int, end: int | None, target: int) -> int:
 
 
 def write(target: int, data: bytes) -> None:
-    """Write all data to a file descriptor."""
     view = memoryview(data)
     while view:
         view = view[os.write(target, view) :]

@@ -36,12 +36,9 @@ from .results import completions
 PROGRAM = (sys.executable, "-m", "holdfast")
 WORKERS = (1, 2, 3, 4)
 KILLED, PAUSED = 2, 3
-"""The ids of the worker that the demo kills and of the worker that it pauses."""
 
 KILL_AT, PAUSE_AT = 0.20, 0.40
-"""When the demo injects its faults, as fractions of all files. It kills a worker once `KILL_AT` of the files are done,
-and pauses another at `PAUSE_AT`.
-"""
+"""The fractions of the files that are done at the kill and at the pause."""
 
 TTL_S = 2.0
 BATCH = 16
@@ -49,9 +46,8 @@ FREE_BATCHES = 3
 PATIENCE_S = 60.0
 """How long one step may take before the demo fails."""
 
-# This shell script hashes files for the workers of `holdfast demo`. The demo controls their pace through files in the
-# folder $0. $1 is the worker's number N. The file slow.N slows worker N down. The file gate.N blocks it after its first
-# few runs, so that the demo can kill or pause it mid-work.
+# The workers' command. $0 is a folder, and $1 the worker's number N. The file slow.N there slows the worker down.
+# gate.N blocks it after its first runs, so that it is killed or paused mid-work.
 COMMAND = """
 home=$0 me=$1 n=0; shift
 echo >> "$home/runs.$me"
@@ -69,18 +65,16 @@ class DemoFailed(HoldfastError):
 
 @dataclass
 class DemoReport:
-    """The result of ``holdfast demo``, which has four workers hash files while it kills one and pauses another."""
+    """The result of ``holdfast demo``."""
 
     events: list[tuple[float, int, str]] = field(default_factory=list[tuple[float, int, str]])
-    """The demo's timeline. Each entry is (seconds since the start, number of files hashed so far,
-    description of the event).
-    """
+    """(seconds since the start, files hashed so far, what happened)"""
     files: int = 0
     recorded: int = 0
     workers: dict[int, dict[str, Any]] = field(default_factory=dict[int, dict[str, Any]])
     """The summary of each worker, by its number."""
     checks: list[tuple[str, str, bool]] = field(default_factory=list[tuple[str, str, bool]])
-    """The demo's final checks. Each entry is (what was expected, what was found, whether the check passed)."""
+    """(what was expected, what was found, whether the check passed)"""
     seconds: float = 0.0
 
     @property
@@ -90,13 +84,10 @@ class DemoReport:
 
 
 def run(engine: str | None, tell: Callable[[float, int, str], None], spoil: bool = False) -> DemoReport:
-    """Run ``holdfast demo``: a batch job that finishes correctly although one worker is killed and another is paused.
+    """Run the demo on the URL ``engine``, or on a temporary SQLite file.
 
-    ``engine`` is the engine's URL, or None for a temporary SQLite file. Progress is reported by calling
-    ``tell(seconds, files_done, message)``. ``spoil`` corrupts one result on purpose, to show that the
-    final verification notices.
-
-    Raises `DemoFailed`, `Unsupported` or `Unavailable`.
+    ``tell(seconds, files_done, message)`` gets the progress. ``spoil`` corrupts one result, to show that the checks
+    notice. Raises `DemoFailed`, `Unsupported` or `Unavailable`.
     """
     if not hasattr(signal, "SIGSTOP") or shutil.which("sh") is None:
         raise Unsupported("the demo needs a system with SIGSTOP, to pause a process, and with a shell called sh")
@@ -125,12 +116,7 @@ def digests(files: Sequence[bytes]) -> dict[str, str]:
 def audit(
     expected: dict[str, str], records: Sequence[dict[str, Any]], workers: dict[int, dict[str, Any]]
 ) -> list[tuple[str, str, bool]]:
-    """Verify the outcome of ``holdfast demo``, in which several workers hash files. Return (requirement,
-    finding, passed) for each check.
-
-    ``expected`` maps each file to its correct hash. ``records`` are the stored results. ``workers`` maps each worker's
-    number to its final statistics.
-    """
+    """Check the stored ``records`` against the ``expected`` digests and the summaries of the ``workers``."""
     seen = Counter(str(record["item"]) for record in records)
     once = sum(1 for file in expected if seen[file] == 1)
     equal = sum(1 for record in records if str(record["out"]).lstrip("\\")[:64] == expected.get(record["item"]))
@@ -151,8 +137,6 @@ def audit(
 
 
 class _Demo:
-    """One run of the batch job demo, with its worker processes, its working folder and its holdfast client."""
-
     def __init__(self, folder: Path, url: str, tell: Callable[[float, int, str], None]) -> None:
         self.folder = folder
         self.url = url
@@ -185,8 +169,7 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # The paused worker's subprocess is waiting for this file to disappear. Let it finish now. That leaves the
-        # worker with results that it cannot save yet, which is what the demo wants to show.
+        # The paused worker's command now finishes, which leaves results that the worker cannot record.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) with unsaved results, for longer than its lease of {TTL_S:g} s"
@@ -212,9 +195,6 @@ class _Demo:
         return self.report
 
     def event(self, what: str) -> None:
-        """Show the progress message ``what``, such as "worker 2 is killed", and add it to the
-        timeline of ``holdfast demo``.
-        """
         event = (monotonic() - self.started, self._count(), what)
         self.report.events.append(event)
         self.tell(*event)
@@ -236,10 +216,6 @@ class _Demo:
             )
 
     def _until(self, what: str, condition: Callable[[], bool]) -> None:
-        """Wait for a condition.
-
-        Raises `DemoFailed` if a worker fails, or if the condition is not true within `PATIENCE_S` seconds.
-        """
         until = monotonic() + PATIENCE_S
         while not self._is_true(condition):
             failed = [number for number, one in self.workers.items() if one.poll() not in (None, 0, -signal.SIGKILL)]
@@ -261,16 +237,10 @@ class _Demo:
             return False
 
     def _count(self) -> int:
-        """Return the progress of ``holdfast demo``, as the number of input files that have been processed."""
         state = self.records.state()
         return 0 if state is None else self.records.count(state).done
 
     def _all_at_work(self) -> bool:
-        """Return whether ``holdfast demo`` can start injecting faults.
-
-        All workers must have joined, and all input files must be queued. The workers to be
-        killed and paused must be busy.
-        """
         state = self.records.state()
         return (
             state is not None
@@ -283,10 +253,7 @@ class _Demo:
         return self._count() >= share * self.report.files
 
     def _pause(self, worker: subprocess.Popen[bytes]) -> None:
-        """Pause a worker with SIGSTOP, at a moment when it is not writing to the SQLite database.
-
-        A worker that is paused in the middle of a write would keep the database locked for all others.
-        """
+        """Pause a worker at a moment when it does not keep the SQLite file locked for all others."""
         for _ in range(100):
             worker.send_signal(signal.SIGSTOP)
             try:
@@ -301,19 +268,12 @@ class _Demo:
         )
 
     def _summary(self, number: int, worker: subprocess.Popen[bytes]) -> dict[str, Any]:
-        """Return the statistics that a worker process of ``holdfast demo`` printed at exit, plus
-        its process id and exit code.
-        """
         process: dict[str, Any] = {"pid": worker.pid, "code": worker.returncode}
         printed = (self.folder / f"out.{number}").read_text()
         return process | (json.loads(printed) if printed else {})
 
     def _spoil(self) -> None:
-        """Overwrite one stored result of ``holdfast demo`` with a wrong value, to show that the
-        final verification notices.
-        """
-        # Join the batch job as a worker, because only workers may overwrite results. The other workers have finished,
-        # so this one takes over the whole job and may change any result.
+        # Only an owner may write outcomes. The others have finished, so this member gets all partitions.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)
@@ -324,7 +284,6 @@ class _Demo:
                     return
 
     def clean_up(self) -> None:
-        """Kill the demo's worker processes that still run, delete the demo's job, and close the client."""
         for worker in self.workers.values():
             if worker.poll() is None:
                 worker.kill()

@@ -1,10 +1,7 @@
-"""Turns the input lines of a batch job into items, its units of work, and packs the items into blocks for storage.
+"""Turns input lines into items, and packs items into blocks.
 
-An item consists of a line and a counter that tells duplicates of that line apart. So a line that appears twice
-in one input is run twice.
-
-Each process counts the duplicates in its own input only. Two processes with the same input therefore produce the same
-items, and do not double the work.
+An item is a line with its occurrence, so a line that appears twice in one input runs twice. Each process counts
+occurrences in its own input only, so two processes with the same input do not double the work.
 """
 
 from __future__ import annotations
@@ -19,36 +16,25 @@ from ..errors import Misuse
 T = TypeVar("T")
 
 LINE_BYTES = 1 << 18
-"""The maximum length of a batch job's input line, in bytes. Every engine can store this much, and it is twice what
-Linux allows in one command-line argument.
-"""
+"""The longest line. Every engine can store this much, and it is twice what Linux allows in one argument."""
 
 BLOCK_ITEMS = 1000
 BLOCK_BYTES = 1 << 18
-"""A batch job's items are uploaded and read in blocks. A block holds at most `BLOCK_ITEMS` items, and at most
-about `BLOCK_BYTES` bytes.
-"""
+"""A block holds at most this many items, and about this many bytes."""
 
 ARGUMENT_BYTES = 9
-"""The overhead of each command-line argument, in bytes: an 8-byte pointer and a terminating NUL. It counts towards the
-system's limit on command-line length.
-"""
+"""What an argument adds to a command line beside its text: a pointer and a NUL."""
 
 NEWER_BLOCK = b"upgrade-this-holdfast:-the-job-has-names-with-line-ends"
-"""A marker at the start of a stored group of job items, used if any item contains a newline.
+"""Begins a block in which an item contains a newline.
 
-Old versions of holdfast cannot read that format. They try to parse the marker as a number, and fail before running any
-of these items. Their error message quotes the marker, which tells the user to upgrade.
+Old releases cannot read that format. They fail to parse the marker as a number before they run any of its items, and
+their error quotes it.
 """
 
 
 class JobItem(NamedTuple):
-    """One unit of work in a batch job: a line of the job's input.
-
-    ``occurrence`` tells identical lines apart: it is 1 for the first, 2 for the second, and so on. Items are stored in
-    numbered blocks, and ``block`` is the one that contains this item. ``failed`` is True if the item is on the
-    dead-letter list and is being retried.
-    """
+    """One line of input. ``occurrence`` numbers identical lines from 1, and ``failed`` marks a retried dead letter."""
 
     id: str
     line: bytes
@@ -58,39 +44,25 @@ class JobItem(NamedTuple):
 
     @property
     def text(self) -> str:
-        """This work item's input line, decoded as UTF-8. Invalid bytes become lone surrogates,
-        as in Python's file names.
-        """
+        """The line as UTF-8. Invalid bytes become lone surrogates, as in file names."""
         return self.line.decode(errors="surrogateescape")
 
     def to_dict(self) -> dict[str, Any]:
-        """Return this job item as a dict for JSON output. It contains the item's input line, and an ``occurrence``
-        number that tells identical lines apart.
-        """
         return {"item": self.text, "occurrence": self.occurrence}
 
 
 def identity(line: bytes, occurrence: int) -> bytes:
-    """Return the 16-byte id of a job's item: a hash of its input line and of ``occurrence``, which
-    numbers duplicates of that line.
-    """
-    # `occurrence` contains no space, so different (occurrence, line) pairs never give the same input to the hash.
+    """Return the 16-byte id of an item."""
+    # A number contains no space, so different items never give the same input to the hash.
     return blake2b(b"%d %s" % (occurrence, line), digest_size=16).digest()
 
 
 def item(line: bytes, occurrence: int, block: int = 0) -> JobItem:
-    """Create the work item for one input ``line`` of a batch job.
-
-    ``occurrence`` is 1 for the first copy of that line, 2 for the second, and so on. ``block`` is the number of the
-    chunk in which the server stores the item.
-    """
     return JobItem(identity(line, occurrence).hex(), line, occurrence, block)
 
 
 def check_line(line: bytes, number: int) -> None:
-    """Raise `Misuse` if an input line is too long to be an item of a batch job. ``number`` is its line number, starting
-    at 1, for the error message.
-    """
+    """Raise `Misuse` if the line is too long. ``number`` counts from 1."""
     if len(line) > LINE_BYTES:
         raise Misuse(
             f"line {number} of the input is too long: it has {len(line):,} bytes, but an item of a job can have "
@@ -99,9 +71,7 @@ def check_line(line: bytes, number: int) -> None:
 
 
 def id_range(partition: int, partitions: int) -> tuple[bytes, bytes]:
-    """Split the space of 128-bit ids into ``partitions`` equal ranges, and return the first and last id of
-    range number ``partition``.
-    """
+    """Return the first and last id of a partition. The partitions are equal ranges of the 128-bit ids."""
     first, end = (-(-(number << 128) // partitions) for number in (partition, partition + 1))
     return first.to_bytes(16, "big"), (end - 1).to_bytes(16, "big")
 
@@ -113,9 +83,6 @@ class InputFingerprint(NamedTuple):
     digest: int = 0
 
     def plus(self, ids: Iterable[bytes]) -> InputFingerprint:
-        """Return a copy of this fingerprint with ``ids`` added. A fingerprint is a count and a checksum, used to
-        compare sets of ids cheaply.
-        """
         items, digest = self
         for id in ids:
             items += 1
@@ -124,9 +91,7 @@ class InputFingerprint(NamedTuple):
 
 
 def take_batch(waiting: deque[JobItem], count: int, room: int) -> list[JobItem]:
-    """Remove and return the items for one command line from the front of ``waiting``: at most ``count`` items that fit
-    into ``room`` bytes. The first item is taken even if it does not fit.
-    """
+    """Take the items for one command line: at most ``count`` that fit ``room`` bytes, but always the first."""
     items: list[JobItem] = []
     while waiting and len(items) < count:
         room -= len(waiting[0].line) + ARGUMENT_BYTES
@@ -136,16 +101,8 @@ def take_batch(waiting: deque[JobItem], count: int, room: int) -> list[JobItem]:
     return items
 
 
-# A batch job's input lines are stored on the server in chunks called blocks. The following functions
-# build, encode and decode them.
-
-
 def grouped(things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITEMS) -> Iterator[list[T]]:
-    """Split ``things`` into batches, keeping their order, and yield each batch as a list.
-
-    A batch has at most ``most`` elements, and at most `BLOCK_BYTES` bytes unless a single element is larger. ``size``
-    returns the size of an element in bytes.
-    """
+    """Yield ``things`` in order, in lists of at most ``most``, and of `BLOCK_BYTES` unless one alone is larger."""
     group: list[T] = []
     total = 0
     for one in things:
@@ -159,16 +116,11 @@ def grouped(things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITE
 
 
 def blocks(items: Iterable[JobItem]) -> Iterator[list[JobItem]]:
-    """Split a batch job's input lines into lists that are each small enough to upload in one request."""
     return grouped(items, lambda one: len(one.line))
 
 
 def pack(items: Sequence[JobItem]) -> bytes:
-    """Encode the input lines of a batch job as bytes, for storage on the server.
-
-    Each line gets a number that tells duplicates apart: "a.txt" twice becomes "1 a.txt" and "2 a.txt". The separator is
-    a newline, or NUL if any item contains a newline.
-    """
+    """Encode a block as "1 a.txt", "2 a.txt" and so on, separated by newlines, or by NUL if an item has a newline."""
     packed = [b"%d %s" % (one.occurrence, one.line) for one in items]
     if any(b"\n" in one.line for one in items):
         return b"\0".join([NEWER_BLOCK, *packed])
@@ -176,10 +128,7 @@ def pack(items: Sequence[JobItem]) -> bytes:
 
 
 def unpack(data: bytes, block: int) -> list[JobItem]:
-    """Decode a stored chunk of a batch job's input lines. This is the reverse of `pack`.
-
-    ``block`` is the chunk's number, which is copied into each returned item.
-    """
+    """Decode the block with the number ``block``."""
     found: list[JobItem] = []
     for packed in data.split(b"\0")[1:] if data.startswith(NEWER_BLOCK) else data.split(b"\n"):
         occurrence, _, line = packed.partition(b" ")

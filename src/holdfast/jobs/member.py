@@ -1,6 +1,4 @@
-"""One worker process of a shared batch job. It joins the job, uploads its input items to the server, and runs its share
-of all items until the job is finished.
-"""
+"""One member of a job: it joins, publishes its input, and runs its share of the items until the job is finished."""
 
 from __future__ import annotations
 
@@ -34,30 +32,20 @@ log = get_logger("holdfast.each")
 
 LOOK_MIN_S = 0.05
 LOOK_MAX_S = 1.0
-"""A worker process polls the server for its batch job's progress every `LOOK_MIN_S` to `LOOK_MAX_S` seconds. The
-interval grows while the job makes no progress.
-"""
+"""The bounds of the interval between reads of the job's progress. It grows while nothing changes."""
 
 LOOK_SHARE = 0.1
-"""The largest fraction of its time that a worker process may spend polling the server for its batch job's progress. If
-polls are slow, it polls less often.
-"""
+"""The largest fraction of its time that a member spends reading the job's progress."""
 
 REVOKE_TIMEOUT_S = 1e8
-"""How many seconds a process may take to finish its running commands, when it must hand part of a batch job over to
-another process. This is practically unlimited, since a command may take days.
-"""
+"""A hand-over waits for the running commands practically for ever, since a command may take days."""
 
 
 class JobMember:
-    """One worker process of a batch job, which is like xargs spread over several machines. It runs ``command`` for
-    its share of the input lines.
+    """One process of a job, which runs ``command`` for its share of the items.
 
-    ``tell`` is called with a message about each failure or outage.
-
-    ``show`` is called with the job's progress.
-
-    ``printer`` prints the command's output. Without one, the command writes directly to this process's output.
+    ``tell`` gets a message about each failure or outage, and ``show`` the progress. Without a ``printer``, the command
+    writes directly to this process's output.
     """
 
     def __init__(
@@ -82,12 +70,10 @@ class JobMember:
         self._signal = 0
         self._error: BaseException | None = None
         self._printer = printer
-        self._counters: JobCounters | None = None  # The batch job's progress, as last read from the server.
-        # A cache of progress counters for the next poll. Counters of finished work cannot change, so we do not fetch
-        # them again. The cache is None while work is being added, because any counter may then change.
+        self._counters: JobCounters | None = None
+        # The counters of finished partitions are not read again. None while items are published, since any may change.
         self._known: JobCounters | None = None
-        # The highest count of work items that the server has ever reported. A lower count later
-        # means that it has lost data.
+        # A lower count later means that the engine has lost data.
         self._most_items = 0
         self._summary = JobSummary(records.job, "finished", member=owner)
         self._partitions = OwnedPartitions(records, owner)
@@ -97,10 +83,7 @@ class JobMember:
         self._check = JobCheck(records, command, settings, given, self._summary, self._wake, self._is_interrupted, tell)
 
     def interrupt(self, signum: int = signal.SIGINT) -> None:
-        """Make this worker process stop, and send SIGTERM to its running subprocesses. A second call kills them.
-
-        This method is safe to call from a signal handler.
-        """
+        """Stop, and send SIGTERM to the running commands; a second call kills them. A signal handler may call this."""
         if self._signal:
             for command in list(self._partitions.commands):
                 threading.Thread(target=command.kill, daemon=True).start()
@@ -109,11 +92,10 @@ class JobMember:
         self._wake.put(None)
 
     def run(self) -> JobSummary:
-        """Work on a shared batch job until it is finished or stopped, or until `interrupt` is called. Return
-        a report of what was done.
+        """Work until the job is finished or stopped, or until `interrupt` is called.
 
-        Raises `CannotStart` if the user's program cannot be started, and `Misuse` if the settings do not fit the job.
-        Raises `Unavailable` if the server does not answer for a minute.
+        Raises `CannotStart` if the command cannot be started, `Misuse` if the settings do not fit the job, and
+        `Unavailable` if the engine does not answer for a minute.
         """
         started = monotonic()
         self._command.check()
@@ -134,17 +116,10 @@ class JobMember:
     def _is_interrupted(self) -> bool:
         return self._signal != 0
 
-    # The following methods cover a worker process's time in a shared batch job, from joining to leaving.
-
     def _take_part(self) -> None:
-        """Join a batch job that several processes share, work until nothing is left to do, and leave.
-
-        One thread submits this process's work items to the job, while other threads execute items.
-        """
         with contextlib.ExitStack() as stack:
             if self._given:
-                # Tell the other worker processes that this one has work to submit. Otherwise they might declare the
-                # batch job finished before that work arrives.
+                # Otherwise the other members might find the job finished before this input arrives.
                 stack.enter_context(self._publisher.announced())
             self._partitions.state, share = self._records.enter(
                 self._settings.partitions,
@@ -164,8 +139,7 @@ class JobMember:
         try:
             before = self._count(None)
             self._summary.done_before = before.done
-            # Note whether earlier runs left any permanently failed items. If not, `_publisher` can skip fetching
-            # their list from the server.
+            # Without failed items, the publisher need not fetch their list.
             self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
             self._runner.earlier.load(notes)
@@ -179,51 +153,38 @@ class JobMember:
             self._follow()
             if self._summary.status == "failed":
                 self._note_failures()
-                # Tell the other worker processes right away, through the server, that the batch job has failed. They
-                # should not have to wait until this process's subprocesses have exited.
+                # The other members should not have to wait until this one's commands have exited.
                 self._records.stop(self._partitions.state.session, self._summary.why)
         finally:
             self._leave(threads, share)
         if self._error is not None:
             raise self._error
-        # Save the failures again, because more subprocesses may have failed while this worker was shutting down.
+        # More commands may have failed while this member was leaving.
         self._note_failures()
         state = self._partitions.state
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
-            # This worker ran nothing, and the overall progress is the same as when it joined. So report that the
-            # batch job was already finished.
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
 
     def _note_failures(self) -> None:
-        """Save on the server which work items made a batch job abort, and their exit codes. The job's next run uses
-        this record to decide what to retry.
-        """
+        """Store which items stopped the job, and their exit codes. The next run decides by them what to retry."""
         failed = self._runner.stopped_by
         codes = {id: failed.pop(id) for id in list(failed)}
         if codes:
             self._records.change_notes(self._partitions.state, lambda notes: notes.with_failures(codes))
 
     def _join(self, state: JobState) -> Share:
-        """Join the group of worker processes of a batch job. The work is split into partitions, and the returned object
-        tracks those assigned to this process.
-        """
         hand_over = self._partitions.hand_over
         return self._records.members(state).join(b"", self._assigned, hand_over, revoke_timeout_s=REVOKE_TIMEOUT_S)
 
     def _assigned(self, partition: int, lease: Lease) -> None:
-        """Start working on ``partition``, one slice of a batch job's work. This callback runs when the slice
-        is assigned to this process.
-        """
         has_work = self._counters is not None and self._counters.is_unfinished(partition)
         self._partitions.add(partition, lease, has_work)
 
     def _guard(self, body: Callable[..., None], *args: Any) -> None:
-        """Call ``body(*args)`` as the main function of a background thread. If it raises an exception, shut this worker
-        process down, and save the exception for the main thread to raise.
-        """
+        """Run a thread's ``body``. If it raises, stop the member and keep the error for the main thread."""
         try:
             body(*args)
         except BaseException as error:
@@ -235,12 +196,8 @@ class JobMember:
         self._publisher.run(announced)
         self._wake.put(None)
 
-    # The following methods monitor the progress of the whole job, across all processes that work on it.
-
     def _follow(self) -> None:
-        """Poll the server for a batch job's progress. Return when the job is finished or stopped, or when this
-        worker process has to quit.
-        """
+        """Follow the job's progress until it is finished or stopped, or this member has to quit."""
         delay_s = LOOK_MIN_S
         seen: JobCounters | None = None
         answered = began = monotonic()
@@ -265,9 +222,7 @@ class JobMember:
             began = monotonic()
 
     def _look(self) -> JobCounters | None:
-        """Read the shared state of the batch job once, and return its progress counters. Return None if the job has
-        finished, or was stopped or restarted.
-        """
+        """Read the job's counters. Return None if the job has finished, or was stopped or restarted."""
         state, before = self._records.state(), self._partitions.state
         if state is None:
             raise HoldfastError(
@@ -293,8 +248,7 @@ class JobMember:
         counters = self._count(known)
         is_over = is_done_here and not publishing and not counters.unfinished
         if is_over and known is not None:
-            # Do not trust cached progress when declaring the batch job finished. Read all of it again, in case the
-            # server has restarted and lost recent writes.
+            # Read everything before declaring the job finished: a restarted engine may have lost recent writes.
             counters = self._count(None)
             is_over = not counters.unfinished
         if is_over and counters.items < self._most_items:
@@ -310,10 +264,9 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Decide which failed items to retry when a batch job is run again.
+        """Decide which earlier failures to retry.
 
-        An item is retried only if it is in the new run's input, so the decision needs that whole input. It is postponed
-        while ``publishing`` is True, which means that input is still arriving.
+        Only items of the new input are, so this waits until all is published.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -322,19 +275,13 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Fetch a batch job's progress counters from the server, and return them. If they show that this process's copy
-        of the work items is stale, refresh that copy.
-
-        ``known`` holds the counters from an earlier call, or None. Those that cannot have
-        changed are not fetched again.
-        """
+        """Read the counters, and reload the owned partitions that are behind them."""
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
         self._most_items = max(self._most_items, counters.items)
         for part, done in done_here.items():
             if counters.counters[part.partition].done < done:
-                # The server reports fewer finished work items than we saved there, so it has lost data. Forget our own
-                # record of what is finished, so that those items run again.
+                # The engine has lost outcomes that we wrote, so those items must run again.
                 self._partitions.discard(part)
         for partition in counters.unfinished:
             owned = self._partitions.owned.get(partition)
@@ -342,18 +289,11 @@ class JobMember:
                 self._partitions.reload(partition)
         return counters
 
-    # The following methods run when this process leaves the job.
-
     def _leave(self, threads: Sequence[threading.Thread], share: Share) -> None:
-        """Leave a batch job: wait for this process's ``threads`` to finish, then give its ``share`` of the
-        work to the other processes.
-
-        After a signal such as SIGINT, running subprocesses are stopped instead of awaited.
-        """
+        """Wait for ``threads``, then leave. After a signal, the running commands are stopped instead of awaited."""
         self._partitions.stop()
         if self._error is not None or self._summary.status == "finished":
-            # After an error, or once the batch job is finished, stop the remaining subprocesses. In a finished job,
-            # they only repeat work that another process has done.
+            # In a finished job, the remaining commands only repeat what another member has done.
             self._partitions.stop_commands()
         stopped = False
         for thread in threads:
@@ -366,7 +306,6 @@ class JobMember:
 
 
 def _start(thread: threading.Thread) -> None:
-    """Start a thread. Raises `HoldfastError` if the system allows no more threads."""
     try:
         thread.start()
     except RuntimeError as error:

@@ -1,8 +1,4 @@
-"""One partition of a batch job's items, in the process that currently owns it.
-
-The owner loads the items from the server, hands them to its worker threads, and records on the server which
-items succeeded or failed.
-"""
+"""One partition of a job in the process that owns it: loads its items and records their outcomes."""
 
 from __future__ import annotations
 
@@ -27,35 +23,30 @@ RESEND_S = 0.3
 """How long to wait before another request is sent to an engine that does not answer."""
 
 WRITE_ITEMS = 500
-"""The most completed job items that are saved to the server in one request."""
+"""The most outcomes in one write."""
 
 WAITING = 1000
 """How many failed items may wait for their next try before no more items are loaded."""
 
 
 class OwnedPartition:
-    """A work queue for one partition of a batch job. A partition is a slice of the job's input lines that
-    one process owns at a time.
+    """The work queue of one partition.
 
-    Only `load`, `record`, `fail` and `hand_over` are thread-safe. For everything else, hold the mutex of the enclosing
-    `OwnedPartitions` collection.
+    Only `load`, `record`, `fail` and `hand_over` are thread-safe. For the rest, hold the mutex of `OwnedPartitions`.
     """
 
     def __init__(self, records: JobRecords, partition: int, lease: Lease, owner: str) -> None:
         self.partition = partition
         self.lease = lease
-        self.active = 0  # the number of threads that are processing work items from this queue
+        self.active = 0  # how many threads work on it
         self.loading = False
-        # True once this process is handing the partition to another worker, or its lease on it has ended. No more work
-        # items may be started from it then.
+        # No item may start any more: the partition is being handed over, or its lease has ended.
         self.closing = False
-        # When to fetch more work items from the server, as a monotonic time. Infinity means
-        # that nothing is left to fetch.
+        # When to load the next block; never if none is left.
         self.load_at = 0.0
-        # A batch job's input is stored in chunks called blocks. This is how many there were for this slice of
-        # the job at the last check.
+        # How many blocks were published at the last load.
         self.blocks = 0
-        # Whether this process took over this slice of a batch job from a worker that died.
+        # Whether the previous owner died.
         self.inherited = False
         self._fresh: deque[JobItem] = deque()
         self._retries: list[tuple[float, int, JobItem]] = []  # (time of the retry, tries so far, item)
@@ -65,63 +56,44 @@ class OwnedPartition:
         self._cell: Cell | None = None
         self._opened: OpenCell | None = None
         self._counters = PartitionCounters()
-        # A batch job's input is fetched in numbered chunks. This is the number of the last chunk fetched.
+        # The number of the last block loaded.
         self._loaded = 0
-        # The ids of the input lines that were fetched but are not finished yet, by chunk number.
+        # The ids of the loaded, unfinished items, by block.
         self._left: dict[int, set[str]] = {}
 
     @property
     def lost(self) -> bool:
-        """Whether the lease has ended. A normal release also counts as "lost" here."""
+        """Whether the lease has ended, even by a release."""
         return self.lease.state in ("LOST", "RELEASED")
 
     @property
     def done(self) -> int:
-        """The number of input lines that have been processed successfully in this slice of a batch job. It is 0 until
-        the first read from the server.
-        """
+        """How many items are completed; 0 until the first `load`."""
         return self._counters.done
 
     @property
     def is_open(self) -> bool:
-        """Whether this process is ready to save results for this part of a batch job. It is ready once `load` has
-        opened the server's record of results for writing.
-        """
+        """Whether `load` has opened the cell of outcomes."""
         return self._opened is not None
-
-    # The following methods manage the in-memory queue of input lines that a batch job has yet to process.
 
     @property
     def idle(self) -> bool:
-        """Whether this slice of a batch job has no work at the moment: nothing is running,
-        queued, or due to be fetched.
-        """
+        """Whether nothing is running, queued, or left to load."""
         return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
 
     def due_at(self, count: int) -> float:
-        """Return when this work queue next needs attention, as a `time.monotonic` time.
-
-        That is when a failed item is due for a retry, or when more items should be fetched. No fetch is needed while at
-        least ``count`` items are queued.
-        """
+        """Return the monotonic time of the next retry, or of the next load if that is needed and earlier."""
         load_at = self.load_at if self.needs_block(count) else NEVER_S
         return min(load_at, self._retries[0][0] if self._retries else NEVER_S)
 
     def needs_block(self, count: int) -> bool:
-        """Return whether this work queue should fetch more work items from the server, because
-        it has fewer than ``count``.
-
-        Return False if a fetch is in progress, or if too many failed items are waiting for a retry.
-        """
+        """Return whether fewer than ``count`` items are queued, and another block may be loaded."""
         return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
-        """Remove the next batch of items from this work queue. Return (items, number of times they were tried before).
-
-        Items are combined up to a limit of ``count`` items or ``room`` bytes. ``now`` is the current time.
-        """
+        """Remove up to ``count`` items or ``room`` bytes, and return them with the number of their earlier tries."""
         if self._retries and self._retries[0][0] <= now:
-            # A batch of work items succeeds or fails as a whole. So an item that has already failed is retried alone.
+            # A batch fails as a whole, so an item that has failed is retried alone.
             _, tries, item = heapq.heappop(self._retries)
             return [item], tries
         if self.loading and len(self._fresh) < count:
@@ -129,35 +101,23 @@ class OwnedPartition:
         return take_batch(self._fresh, count, room), 0
 
     def add(self, items: Sequence[JobItem]) -> None:
-        """Append ``items``, freshly fetched input lines of a batch job, to the queue for the worker threads."""
         self._fresh.extend(items)
         if self._loaded < self.blocks:
             self.load_at = 0.0
 
     def retry(self, item: JobItem, tries: int, at: float) -> None:
-        """Schedule a retry of ``item``, a failed input line of a batch job, at the monotonic time ``at``. ``tries`` is
-        the number of attempts so far.
-        """
+        """Schedule a retry at the monotonic time ``at``. ``tries`` counts the attempts so far."""
         heapq.heappush(self._retries, (at, tries, item))
 
     def is_behind(self, published: PublishedInput, state: JobState) -> bool:
-        """Return whether this process must reload a batch job's to-do list from the server.
-
-        That is so if ``published`` shows new items, or ``state`` shows that the user has put
-        failed items back on the list.
-        """
+        """Return whether new blocks were published, or a retry of the failed items was asked for."""
         return self.blocks != published.blocks or self._counters.retrial != state.retrials
 
-    # The following methods send requests to the server.
-
     def load(self, state: JobState) -> list[JobItem]:
-        """Fetch the next chunk of work items for one shard of a batch job, and return those that are not done yet.
-        ``state`` is the job's current state.
+        """Load the next block, and return its items that have no outcome and are not queued yet.
 
-        The first call also fences off the shard's previous owners, so that they can no longer save results.
-
-        Raises `StaleToken` or `LeaseLost` if this process no longer owns the shard, and `Unavailable` if
-        the server cannot be reached.
+        The first call that finds input opens the cell of outcomes, which fences off earlier owners. Raises `StaleToken`
+        or `LeaseLost` if the partition is lost, and `Unavailable`.
         """
         with self._lock:
             if self._opened is None:
@@ -170,8 +130,7 @@ class OwnedPartition:
                 self.inherited = self._counters.owner not in ("", self._owner)
             if self._counters.retrial != state.retrials:
                 if self._counters.failed:
-                    # The user has asked to retry a batch job's failed input lines. They can be anywhere in the stored
-                    # input, so read it again from the beginning.
+                    # The failed items to retry can be in any block.
                     self._loaded = 0
                 self._counters = self._counters._replace(failed=0, retrial=state.retrials)
             published, items = read_block(self._records, state, self.partition, self._loaded + 1)
@@ -185,11 +144,6 @@ class OwnedPartition:
             return items
 
     def _without_outcome(self, items: Sequence[JobItem]) -> list[JobItem]:
-        """Filter ``items``, a freshly fetched chunk of a batch job's input lines, and return
-        those that need to be queued.
-
-        Drop the lines that have succeeded, have failed permanently, or are already queued or running.
-        """
         assert self._opened is not None
         mark = f"#{self._loaded}"
         found = self._opened.entries([mark, *(one.id for one in items)])
@@ -202,13 +156,9 @@ class OwnedPartition:
         return [one._replace(failed="!" + one.id in failures) for one in left if one.id not in dead]
 
     def record(self, done: Sequence[JobItem], outcome: CommandOutcome, tries: int) -> Iterator[int]:
-        """Save the result of one successful command of a batch job on the server.
+        """Record the items of a successful command, and yield after each write how many it held.
 
-        ``done`` are the input lines that the command processed, ``outcome`` has its output, and ``tries`` counts the
-        attempts. An existing result is never overwritten.
-
-        This is a generator. After each write, it yields the number of lines saved. Raises `StaleToken` or `LeaseLost`
-        if this process has lost its lease on these lines.
+        An existing result is never overwritten. Raises `StaleToken` or `LeaseLost` if the partition is lost.
         """
         changes: list[Change] = []
         for number, one in enumerate(done):
@@ -229,10 +179,7 @@ class OwnedPartition:
             yield len(group)
 
     def fail(self, item: JobItem, outcome: CommandOutcome, tries: int) -> None:
-        """Record that an item of a batch job has failed permanently, by putting it on the job's dead-letter list.
-
-        Raises `StaleToken` or `LeaseLost` if this process no longer owns the item's partition.
-        """
+        """Record that an item has failed for good. Raises `StaleToken` or `LeaseLost` if the partition is lost."""
         with self._lock:
             record = {"code": outcome.code, "attempts": tries, "member": self._owner, "retrial": self._counters.retrial}
             if outcome.note:
@@ -241,11 +188,7 @@ class OwnedPartition:
             self._settle([item], self._counters._replace(failed=self._counters.failed + 1), changes)
 
     def _settle(self, items: Sequence[JobItem], counters: PartitionCounters, changes: Sequence[Change]) -> None:
-        """Mark ``items``, input lines of a batch job, as finished. Write their results, ``changes``, to the server
-        atomically with the new progress ``counters``.
-
-        If this raises an error, do not use this object again.
-        """
+        """Write ``changes`` and ``counters`` atomically. If this raises, do not use the object again."""
         for one in items:
             left = self._left[one.block]
             left.discard(one.id)
@@ -256,43 +199,32 @@ class OwnedPartition:
         begun = max(counters.begun_blocks, self._loaded)
         counters = counters._replace(owner=owner, finished_blocks=finished, begun_blocks=begun)
         self._put(counters.dump(), changes)
-        # Update the local copy of the progress only after the write, so that it is never ahead of the server.
+        # Only after the write, so that the local counters are never ahead of the cell.
         self._counters = counters
 
     def hand_over(self) -> None:
-        """Record on the server that this process gives up its partition of a batch job on purpose. The next owner then
-        knows that this process did not crash.
+        """Record an orderly hand-over, so that the next owner assumes no crash.
 
-        Raises `StaleToken` or `LeaseLost` if this process no longer owns the partition.
+        Raises `StaleToken` or `LeaseLost` if the partition is lost.
         """
         with self._lock:
             if self._opened is not None and self._counters.owner:
                 self._opened.put(self._counters._replace(owner="").dump())
 
     def _put(self, value: bytes, changes: Sequence[Change]) -> None:
-        """Save the progress of this partition of a batch job on the server. ``value`` holds the partition's encoded
-        counters, and ``changes`` record the outcomes of individual items.
-
-        If the server does not answer, retry until this process's lease on the partition ends.
-        """
+        """Write to the cell, and retry until the lease ends if the engine does not answer."""
         while True:
             assert self._opened is not None, (
                 "bug: cannot record the outcomes of a job's items before load() was called for their partition"
             )
             try:
-                # Retrying is safe: if an earlier attempt succeeded and only its reply was lost, writing the same
-                # outcomes again does no harm.
+                # If only the reply was lost, writing the same outcomes again does no harm.
                 self._opened.put(value, changes)
                 return
             except (Unavailable, OutcomeUnknown):
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Reopen the server's record of a batch job's results, so that a failed write can be retried. Keep trying while
-        the server is unreachable.
-
-        Raises `LeaseLost` if this process's lease ends first.
-        """
         assert self._cell is not None
         while not self.lost:
             time.sleep(RESEND_S)

@@ -1,7 +1,6 @@
-"""Keeps track of the partitions of a batch job that this process owns, and hands their items to worker threads.
+"""The partitions of a job that this process owns, and the tasks that they give to its worker threads.
 
-holdfast's background threads add and remove partitions, while the worker threads ask for their next task. One mutex
-protects all of this state.
+Callbacks add and remove partitions while the threads ask for tasks. One mutex protects all of this state.
 """
 
 from __future__ import annotations
@@ -24,17 +23,11 @@ from .state import JobState
 log = get_logger("holdfast.each")
 
 RELOAD_S = 1.0
-"""How many seconds to wait before reloading a partition of a batch job. This applies after a read has failed, or after
-the server has lost the partition's data.
-"""
+"""The pause before a partition is loaded again, after a failed read or a loss of its data."""
 
 
 class WorkerTask(NamedTuple):
-    """An instruction for a worker thread of a batch job: run the user's command on ``items``, which are
-    input lines from ``partition``.
-
-    ``tries`` counts the earlier attempts. Empty ``items`` means "fetch more lines from the server" instead.
-    """
+    """Items to run the command on, after ``tries`` earlier attempts. No items means: load the next block."""
 
     partition: OwnedPartition
     items: Sequence[JobItem]
@@ -42,11 +35,7 @@ class WorkerTask(NamedTuple):
 
 
 class OwnedPartitions:
-    """The partitions of a batch job that this process owns. A partition is a slice of the job's input lines.
-
-    ``commands`` maps each running subprocess to its partition. ``state`` is the job's state as
-    last read from the server.
-    """
+    """The owned partitions. ``commands`` maps each running command to its partition; ``state`` is as last read."""
 
     def __init__(self, records: JobRecords, owner: str) -> None:
         self.state = JobState(0)
@@ -55,20 +44,13 @@ class OwnedPartitions:
         self.stopping = False
         self._records = records
         self._owner = owner
-        # The slices of a batch job that this process owns and that may still have work, by number.
+        # The owned partitions that may still have work.
         self._live: dict[int, OwnedPartition] = {}
         self._hurries = False
         self._changed = threading.Condition()
 
-    # A batch job's work is split into partitions, which move between processes. The following methods
-    # handle gaining and losing one.
-
     def add(self, partition: int, lease: Lease, has_work: bool) -> None:
-        """Record that this process now owns ``partition``, one slice of a batch job's work. ``lease``
-        is its lock on that slice.
-
-        If ``has_work`` is False, worker threads ignore the slice until new work arrives.
-        """
+        """Own ``partition``. Unless ``has_work``, the threads ignore it until `reload`."""
         with self._changed:
             if not self.stopping:
                 self.owned[partition] = part = OwnedPartition(self._records, partition, lease, self._owner)
@@ -79,11 +61,7 @@ class OwnedPartitions:
                     part.load_at = NEVER_S
 
     def hand_over(self, partition: int) -> None:
-        """Give up ``partition``, one slice of a batch job's work, so that another process can take it.
-
-        First wait for the subprocesses that are working on it, so that nothing runs twice. If the lease on the slice is
-        already lost, stop them instead.
-        """
+        """Give up ``partition`` once its commands have ended, so that nothing runs twice. If it is lost, stop them."""
         with self._changed:
             part = self.owned.pop(partition, None)
             self._live.pop(partition, None)
@@ -107,10 +85,9 @@ class OwnedPartitions:
             )
 
     def discard(self, part: OwnedPartition) -> None:
-        """Drop the in-memory state of ``part``, one slice of a batch job's work, and stop its subprocesses.
+        """Forget ``part`` and stop its commands, after a loss of its lease or of data.
 
-        Call this after losing the lease on the slice, or after the server has lost data. If the lease is still held,
-        work on the slice starts afresh shortly.
+        If the lease is still held, work on the partition soon starts afresh.
         """
         with self._changed:
             part.closing = True
@@ -125,9 +102,7 @@ class OwnedPartitions:
         self.stop_commands(part)
 
     def reload(self, partition: int) -> None:
-        """Schedule an immediate fetch of new work for this ``partition`` of a batch job, and
-        wake a worker thread to do it.
-        """
+        """Have a thread load the partition's next block at once."""
         with self._changed:
             part = self.owned.get(partition)
             if part is not None:
@@ -135,20 +110,15 @@ class OwnedPartitions:
                 self._live[partition] = part
                 self._changed.notify()
 
-    # The following methods hand out work to the worker threads and keep track of it.
-
     @property
     def idle(self) -> bool:
-        """Whether this worker process has nothing to do: no subprocess is running, and no work is
-        known to be waiting for it.
-        """
+        """Whether no command is running, and no work is known to wait."""
         with self._changed:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Wait for a worker thread's next task in a batch job, and return it. Return None on shutdown.
+        """Wait for a task of up to ``count`` items and ``room`` bytes, or return None on shutdown.
 
-        A task either loads more input lines, or processes up to ``count`` lines of at most ``room`` bytes in total.
         Call `task_done` after each task.
         """
         with self._changed:
@@ -163,15 +133,10 @@ class OwnedPartitions:
             return None
 
     def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
-        """Choose what a worker thread of a batch job does next. Return None if nothing can start at the time ``now``.
-
-        If possible, the thread processes input lines that are already in memory: at most ``count`` lines and ``room``
-        bytes. Otherwise it downloads more lines from the server.
-        """
+        """Return a task that can start now, if any. Loaded items go before loading more."""
         task: WorkerTask | None = None
         idle: list[int] = []
-        # Look for work in this process's newest partitions first. When another process joins the batch job, it takes
-        # over our oldest ones. Work in progress there would delay that hand-over.
+        # Newest first: a member that joins takes over our oldest partitions, and work there would delay it.
         for partition, part in reversed(self._live.items()):
             if part.closing or part.lost:
                 continue
@@ -184,7 +149,6 @@ class OwnedPartitions:
                 break
             if part.idle:
                 idle.append(partition)
-        # Drop the slices of the batch job that have no work left, so that later calls need not scan them.
         for partition in idle:
             del self._live[partition]
         if task is not None and not task.items:
@@ -192,19 +156,12 @@ class OwnedPartitions:
         return task
 
     def task_done(self, part: OwnedPartition) -> None:
-        """Record that a worker thread has finished its task in ``part``, a partition of a batch job. Wake all threads
-        that are waiting for a change in this process's partitions.
-        """
         with self._changed:
             part.active -= 1
             self._changed.notify_all()
 
     def loaded(self, part: OwnedPartition, items: Sequence[JobItem] | None) -> None:
-        """Hand newly downloaded ``items`` of a batch job to the worker threads, by adding them to the queue
-        of the partition ``part``.
-
-        If the download failed, pass None to schedule a retry.
-        """
+        """Queue newly loaded ``items``. None means that the load failed, and schedules another."""
         with self._changed:
             part.loading = False
             part.add(items or ())
@@ -212,35 +169,23 @@ class OwnedPartitions:
                 part.load_at = monotonic() + RELOAD_S
 
     def retry(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, delay_s: float) -> None:
-        """Schedule a retry of ``items``, failed input lines of a batch job, in ``delay_s`` seconds. Each
-        line is retried by itself.
-
-        ``part`` is the slice of the job that they belong to. ``tries`` is the number of attempts so far.
-        """
+        """Retry each of ``items`` alone in ``delay_s`` seconds. ``tries`` counts the attempts so far."""
         with self._changed:
             for one in items:
                 part.retry(one, tries, monotonic() + delay_s)
 
-    # The following methods are used to shut this worker process down.
-
     def stop(self) -> None:
-        """Begin to shut this worker process down: accept no more work, and start no more subprocesses."""
+        """Accept no more partitions, and hand out no more tasks."""
         with self._changed:
             self.stopping = True
             self._changed.notify_all()
 
     def hurry(self) -> None:
-        """Speed up this worker's shutdown: stop waiting for running subprocesses, and let other workers
-        take over its work at once.
-
-        A signal handler may call this.
-        """
+        """Let hand-overs stop waiting for running commands. A signal handler may call this."""
         self._hurries = True
 
     def stop_commands(self, part: OwnedPartition | None = None) -> None:
-        """Stop the subprocesses that are working on ``part``, one slice of a batch job. If ``part`` is
-        None, stop all subprocesses.
-        """
+        """Stop the commands of ``part``, or all commands."""
         for command, its_partition in list(self.commands.items()):
             if part is None or its_partition is part:
                 command.stop()

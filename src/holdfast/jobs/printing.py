@@ -1,8 +1,4 @@
-"""Prints the output of the commands that a batch job runs in parallel, without mixing it up.
-
-Each command's output is printed in one piece. `OutputPrinter` prints it as soon as the command ends. `OrderedPrinter`
-holds it back, to print the outputs in the order of the input items.
-"""
+"""Prints the output of each of a job's commands in one piece: when it ends, or in the order of the input."""
 
 from __future__ import annotations
 
@@ -18,24 +14,16 @@ from .items import JobItem
 from .job_input import JobInput
 
 MOST_LATE = 20
-"""A finished command may leave background processes that still print, so its output stays open. This is the maximum
-number of such outputs. Beyond it, the oldest one is printed and closed.
-"""
+"""How many outputs stay open for background processes of finished commands. Beyond that, the oldest is ended."""
 
 FILES_PER_WORKER, FILES = 12, 200
-"""Upper estimates of the file descriptors that a batch job needs. Each worker thread needs `FILES_PER_WORKER` while it
-starts a command. The rest of the process needs `FILES`.
-"""
+"""Upper estimates of the descriptors that a thread needs to start a command, and that the rest of the process needs."""
 
 CLEAR_LINE = b"\r\033[2K"
 
 
 class OutputPrinter:
-    """A printer for the output of a batch job's commands. It prints each command's output in one piece when the command
-    has ended, so that parallel commands do not mix their output.
-
-    ``has_bar`` says that the terminal's last line shows a progress bar, which must be cleared before printing.
-    """
+    """Prints each command's output when it ends. ``has_bar`` says that a progress bar must be cleared first."""
 
     def __init__(self, has_bar: bool = False) -> None:
         self._lock = threading.Lock()
@@ -44,9 +32,7 @@ class OutputPrinter:
 
     @contextlib.contextmanager
     def capturing(self) -> Generator[CapturedOutput]:
-        """Provide pipes that capture one command's output during a ``with`` block. They are closed afterwards, unless
-        processes that the command started may still write to them.
-        """
+        """Capture one command's output. The pipes are closed afterwards, unless its children may still write."""
         output = CapturedOutput()
         try:
             yield output
@@ -56,11 +42,9 @@ class OutputPrinter:
                     output.close()
 
     def show(self, output: CapturedOutput, items: Sequence[JobItem], *, is_last: bool) -> None:
-        """Print the captured ``output`` of a subprocess that has ended. If it left children running, their further
-        output is printed later. Raises OSError if the output cannot be written.
+        """Print the output of a command that has ended; that of its remaining children follows later.
 
-        The other arguments matter only to the subclass that prints in input order. ``items`` are the input lines that
-        the subprocess handled. ``is_last`` is False if they will be retried.
+        ``is_last`` is False if ``items`` will be retried. Raises `OSError` if the output cannot be written.
         """
         is_late = output.settle()
         with self._lock:
@@ -81,20 +65,17 @@ class OutputPrinter:
             output.print_rest()
 
     def finish(self) -> None:
-        """Print all subprocess output that has not been printed yet, at the end of a batch job. This includes late
-        output from children that a subprocess left running.
-        """
+        """Print all remaining output, at the end of the job."""
         with self._lock:
             while self._late:
                 self._end(self._late.pop(0))
 
 
 class OrderedPrinter(OutputPrinter):
-    """A printer that shows the outputs of parallel subprocesses in input order, like ``parallel --keep-order``.
+    """Prints outputs in input order, like ``parallel --keep-order``.
 
-    Each subprocess must handle exactly one input line. If a line is retried, only its last output is printed.
-
-    Outputs wait for their turn in a temporary file. Call `finish` at the end to print any that are still waiting.
+    Each command must have exactly one item. Of several tries, only the last is printed. Outputs wait in a temporary
+    file, and `finish` prints those that are left.
     """
 
     def __init__(self, given: JobInput, has_bar: bool = False) -> None:
@@ -102,10 +83,9 @@ class OrderedPrinter(OutputPrinter):
         self._given = given
         self._held = tempfile.TemporaryFile("a+b", buffering=0)  # noqa: SIM115 - it is open as long as this object lives
         self._size = 0
-        # These arrays locate each item's output in the temporary file, by offset and size. The index is the item's
-        # position in the input. A size of -1 means that the output has not arrived yet.
+        # Where each output is in the file, by the item's position. A size of -1 means that it has not arrived.
         self._starts, self._sizes = array("q"), array("q")
-        # This list holds the (offset, size) of each buffered output that will be printed at the very end.
+        # (offset, size) of the outputs that are printed at the very end.
         self._others: list[tuple[int, int]] = []
         self._next = 0
 
@@ -120,19 +100,13 @@ class OrderedPrinter(OutputPrinter):
             self._place(start, stdout.printed, item.id)
 
     def hold(self, output: bytes, id: str) -> None:
-        """Store the ``output`` for one input line of a batch job, and print it after the outputs for all earlier lines.
-        ``id`` identifies the line.
-        """
+        """Print ``output`` for the item ``id`` when its turn comes."""
         with self._lock:
             start = self._size
             write(self._held.fileno(), output)
             self._place(start, len(output), id)
 
     def _place(self, start: int, size: int, id: str) -> None:
-        """Record where the output for the input line ``id`` is buffered: ``size`` bytes at the file offset ``start``.
-
-        Then print as many buffered outputs as possible while keeping them in input order.
-        """
         self._size += size
         position = self._given.position(id)
         missing = 0 if position is None else position + 1 - len(self._sizes)
@@ -140,12 +114,10 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            # The input list is empty, so there is no order to keep. Print right away.
             self._print(start, size)
             return
         if position is None or self._sizes[position] >= 0:
-            # This output has no place in the input order: its line is not in this process's input, or already has an
-            # output. So print it at the end.
+            # The item is not in this process's input, or already has an output.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size
@@ -168,9 +140,7 @@ class OrderedPrinter(OutputPrinter):
 
 
 def allow_files(workers: int) -> None:
-    """Raise this process's soft limit on open files, as far as the hard limit allows, if it is too low to run
-    ``workers`` commands at once.
-    """
+    """Raise the soft limit on open files to what ``workers`` need, as far as the hard limit allows."""
     if os.name != "nt":
         import resource
 

@@ -1,8 +1,7 @@
-"""Functions that upload a batch job's input items to the server, and read them back.
+"""Publishes a job's items, and reads them back.
 
-Each process of the job uploads those of its items that the server does not have yet. The items are
-split into partitions, and each partition is stored in numbered blocks. The process that owns a
-partition reads it one block at a time.
+Each process adds those of its items that are missing. A partition is stored in numbered blocks, which its owner reads
+one at a time.
 """
 
 from __future__ import annotations
@@ -19,11 +18,7 @@ from .state import JobCounters, JobState, PublishedInput
 
 
 def is_published(records: JobRecords, state: JobState, counters: JobCounters, given: JobInput) -> bool:
-    """Return whether the server already has every line in ``given``, the local input for a batch job.
-
-    ``records`` gives access to the job's data on the server. ``state`` and ``counters`` are parts of that data that
-    the caller has already read.
-    """
+    """Return whether every item of ``given`` is published."""
     return not any(
         any(_missing(records, state, partition, counters.published[partition], given))
         for partition in _differing(state, counters.published, given)
@@ -37,16 +32,10 @@ def publish(
     may_go_on: Callable[[], bool],
     on_published: Callable[[int], None],
 ) -> None:
-    """Upload a batch job's input items to the server, so that all processes of the job can work on them.
+    """Publish the missing items of ``given``, which must be complete, for as long as ``may_go_on()``.
 
-    ``records`` gives access to the job's data on the server, and ``state`` is the job's current state. ``given`` is
-    this process's input, which must be complete. Items that the server already has are skipped.
-
-    The items are split into numbered partitions. ``on_published(partition)`` is called for each partition that got new
-    items. The upload stops early if ``may_go_on()`` returns False.
-
-    If the upload raises `StaleToken`, `LeaseLost`, `Unavailable` or `OutcomeUnknown`, call
-    `publish` again to upload the rest.
+    ``on_published`` is called for each partition that got new items. After `StaleToken`, `LeaseLost`, `Unavailable` or
+    `OutcomeUnknown`, call this again to publish the rest.
     """
     lease = _lock(records, may_go_on)
     if lease is not None:
@@ -61,25 +50,16 @@ def publish(
 
 
 class StreamPublisher:
-    """An uploader for a batch job whose input lines arrive gradually, as from a pipe. It sends them to the job's shared
-    storage without waiting for the last line.
-    """
+    """A publisher of input that is still arriving, as from a pipe."""
 
     def __init__(self, records: JobRecords, given: JobInput) -> None:
         self._records = records
         self._given = given
-        # A batch job's input is split into partitions, each stored as numbered chunks. This maps a partition to the
-        # last chunk that this process has read or written.
+        # The last block that this process has read or written, by partition.
         self._read: dict[int, int] = {}
 
     def publish(self, state: JobState, may_go_on: Callable[[], bool], on_published: Callable[[int], None]) -> None:
-        """Upload a batch job's new input lines to the server, where all workers can read them.
-
-        The lines are spread over numbered partitions. ``on_published(partition)`` is called for each one that got new
-        lines. The upload stops early if ``may_go_on()`` returns False.
-
-        After a lost lease or a connection error, call this again to upload the rest.
-        """
+        """Publish the items that have arrived. Callbacks and errors are as for the function `publish`."""
         partitions = self._given.unpublished(state.partitions)
         lease = _lock(self._records, may_go_on) if partitions else None
         if lease is not None:
@@ -91,19 +71,12 @@ class StreamPublisher:
                         on_published(partition)
 
     def _find_already_uploaded(self, state: JobState, partition: int, blocks: int) -> None:
-        """Find out which input lines the server already has, to avoid uploading them twice.
-
-        The server stores the lines in numbered blocks. ``blocks`` is how many it has for ``partition``.
-        """
         for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
             self._read[partition] = number
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
-        """Yield the input lines of a batch job's ``partition`` that still need uploading, in blocks.
-
-        Upload each block before asking for the next, because it will not be yielded again.
-        """
+        """Yield the unpublished blocks. Asking for the next marks the last as published."""
         while block := self._given.next_block(partition, state.partitions):
             yield block
             self._given.mark_published(block)
@@ -111,9 +84,7 @@ class StreamPublisher:
 
 
 def _lock(records: JobRecords, may_go_on: Callable[[], bool]) -> Lease | None:
-    """Acquire the lock that lets only one process at a time upload input to a batch job. Return its lease, or None if
-    ``may_go_on()`` returns False first.
-    """
+    """Acquire the lock of the job's input, or return None once ``may_go_on()`` is false."""
     lock = records.lock("in")
     while may_go_on():
         try:
@@ -126,23 +97,14 @@ def _lock(records: JobRecords, may_go_on: Callable[[], bool]) -> Lease | None:
 def read_block(
     records: JobRecords, state: JobState, partition: int, number: int
 ) -> tuple[PublishedInput, list[JobItem]]:
-    """Read one block of a batch job's input items from the server.
-
-    The items of each ``partition`` are stored in blocks, and ``number`` counts these from 1. Return a pair:
-    the partition's totals, such as its number of blocks, and the items in the block. The list of items is
-    empty if there is no such block.
-    """
+    """Read a partition's totals and the items of block ``number``, from 1. There are none if it does not exist."""
     found = records.input_cell(state, partition).read([str(number)])
     data = found.entries.get(str(number))
     return PublishedInput.load(found.value), [] if data is None else unpack(data, number)
 
 
 def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable[[], bool]) -> bool:
-    """Upload input lines of a batch job that the server does not have yet. Return whether anything was written.
-
-    ``missing`` yields the lines in chunks. Each chunk is appended through ``opened``, a write handle for the job's
-    stored input. Stop early if ``may_go_on()`` returns False.
-    """
+    """Append the ``missing`` blocks while ``may_go_on()``, and return whether any was written."""
     before = published = PublishedInput.load(opened.value)
     for block in missing:
         if not may_go_on():
@@ -156,12 +118,7 @@ def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable
 def _differing(
     state: JobState, published: Mapping[int, PublishedInput] | Sequence[PublishedInput], given: JobInput
 ) -> Iterator[int]:
-    """Compare a batch job's local input, ``given``, with the server's copy, and yield the numbers of
-    the partitions that differ.
-
-    Both are split into partitions by hash. ``published`` has the server's checksum for each. Partitions that are
-    empty locally are skipped.
-    """
+    """Yield the partitions in which ``given`` has items, and another fingerprint than is published."""
     for partition, fingerprint in enumerate(given.fingerprints(state.partitions)):
         if fingerprint.items and fingerprint != published[partition].fingerprint:
             yield partition
@@ -170,11 +127,7 @@ def _differing(
 def _missing(
     records: JobRecords, state: JobState, partition: int, published: PublishedInput, given: JobInput
 ) -> Iterator[list[JobItem]]:
-    """Yield, in chunks, the input lines that still have to be uploaded for one ``partition`` of a batch job.
-
-    ``given`` holds all lines that the user supplied. ``published`` says how many chunks are on the server already.
-    Those are read back through ``records`` and ``state``, and their lines are left out.
-    """
+    """Read the published blocks back, and return the other items of ``given`` in blocks."""
     numbers = range(1, published.blocks + 1)
     known = (bytes.fromhex(one.id) for n in numbers for one in read_block(records, state, partition, n)[1])
     return blocks(given.items_except(known, partition, state.partitions))

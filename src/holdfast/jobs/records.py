@@ -1,7 +1,4 @@
-"""Reads and writes the data that a batch job keeps on the server: its state, its input items and their outcomes.
-
-The data is kept in *cells* (`Cell` objects). A cell is like a small hash map: it has one main value, and any number of
-key-value entries. Only a lock's holder may write it.
+"""Reads and writes the cells of a job: its state, its items and their outcomes.
 
 A job has one cell for its state. Its items are split into partitions, and each partition has two more cells. The table
 lists the cells by name. JOB is the job's name, and P the partition's number. G is a number that rises whenever a
@@ -42,13 +39,10 @@ PARTITIONS = 64
 MAX_PARTITIONS = 16_384
 
 NOTES = "notes"
-"""The key under which a batch job's `JobNotes` are stored on the server, next to the job's state."""
 
 
 class JobRecords:
-    """Reads and writes what the server stores about one batch job: its state, worker
-    processes, input items and results.
-    """
+    """The cells, locks and groups of one job."""
 
     def __init__(self, client: Client, job: str, ttl_s: float | None = None) -> None:
         check_name(job, "job's name")
@@ -57,15 +51,13 @@ class JobRecords:
         self.job = job
         self.ttl_s = ttl_of(client.capabilities, ttl_s)
 
-    # The following methods read and change the stored state of the job as a whole.
-
     def state(self) -> JobState | None:
-        """Read this batch job's state from the server. Return None if the job does not exist."""
+        """Read the job's state, or return None if the job does not exist."""
         value = self._job_cell().read([]).value
         return None if value is None else JobState.load(value)
 
     def existing_state(self) -> JobState:
-        """Read this batch job's state from the server. Raises `Misuse` if the job does not exist."""
+        """Read the job's state. Raises `Misuse` if the job does not exist."""
         state = self.state()
         if state is None:
             raise Misuse(f"there is no job {self.job!r} on this engine: check its name, --engine and --namespace")
@@ -81,24 +73,20 @@ class JobRecords:
         retry_dead: bool = False,
         command: str = "",
     ) -> tuple[JobState, Share]:
-        """Join a batch job as a worker process, and create the job if it does not exist.
+        """Create the job if need be, call ``join(state)`` under the job's lock, and return the state and that result.
 
-        The callback ``join(state)`` must add this process to the job's workers. Return the job's state
-        and the callback's result.
-
-        Raises `Misuse` if the job exists with a different number of ``partitions``.
+        ``again`` reruns a finished job from scratch, unless it has members. Raises `Misuse` if the job has a different
+        number of ``partitions``.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
             stored = None if opened.value is None else JobState.load(opened.value)
             state = stored or JobState(partitions or PARTITIONS)
             if state.old is not None:
-                # Rerunning a batch job from scratch deletes its old items and results. The process that began the
-                # rerun may have died halfway, so finish the deletion now.
+                # The process that began a rerun may have died while it deleted the old generation.
                 self._delete_generation(*state.old)
                 state = replace(state, old=None)
             others = self.members(state).members()
-            # `again` asks to rerun a finished batch job from scratch. That is allowed only if it has no workers.
             if stored is not None and again and not others and self._is_finished(state):
                 state = replace(
                     state,
@@ -110,8 +98,7 @@ class JobRecords:
             if not others or state.stop:
                 state = replace(state, session=state.session + 1, stop="")
             state = replace(state, inputs=state.inputs + has_input, retrials=state.retrials + retry_dead)
-            # When a batch job starts afresh, save the hash of its command line. Processes that join later use it to
-            # detect that their command differs.
+            # With this digest, later members notice that their command differs.
             begins = stored is None or state.generation != stored.generation
             notes = [Change(NOTES, JobNotes(state.generation, command).dump())] if begins else []
             opened.put(state.dump(), notes)
@@ -120,11 +107,7 @@ class JobRecords:
             return state, join(state)
 
     def check_partitions(self, state: JobState, partitions: int | None) -> None:
-        """Check that the requested number of ``partitions`` matches the number that this batch job already has.
-        Raise `Misuse` if it differs.
-
-        Skip the check if ``partitions`` is None.
-        """
+        """Raise `Misuse` unless ``partitions`` is None or the job's number of partitions."""
         if partitions is not None and partitions != state.partitions:
             raise Misuse(
                 f"job {self.job!r} has {state.partitions} partitions, not {partitions}, and this number "
@@ -132,10 +115,7 @@ class JobRecords:
             )
 
     def stop(self, session: int, why: str) -> None:
-        """Tell all worker processes of this batch job to stop, and store the reason ``why``.
-
-        ``session`` identifies the run to stop. If the job has been restarted since that run, do nothing.
-        """
+        """Tell all members to stop, unless the job has been restarted since the run ``session``."""
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
             if opened.value is not None:
@@ -144,18 +124,11 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Fetch a batch job's metadata from the server: a hash of its command line, and the ids of failed work items.
-
-        Metadata from before the job was last reset is ignored.
-        """
+        """Read the job's notes. Those of another generation are ignored."""
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 
     def change_notes(self, state: JobState, change: Callable[[JobNotes], JobNotes]) -> None:
-        """Replace a batch job's `JobNotes` on the server with ``change(old_notes)``. The notes hold the job's failed
-        items and a hash of its command line.
-
-        Do nothing if the job has been rerun from scratch since the caller read ``state``.
-        """
+        """Replace the notes with ``change(notes)``, unless the job has been rerun from scratch since ``state``."""
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
             if opened.value is not None and JobState.load(opened.value).generation == state.generation:
@@ -163,9 +136,6 @@ class JobRecords:
                 opened.set(NOTES, change(notes).dump())
 
     def members(self, state: JobState) -> Partitions:
-        """Return the `Partitions` object that tracks this batch job's worker processes, and
-        divides the work among them.
-        """
         return self.client.partitions(self._group_name, state.partitions, self.ttl_s)
 
     @property
@@ -173,9 +143,7 @@ class JobRecords:
         return f"each:{self.job}"
 
     def publishers(self) -> Group:
-        """Return the group of processes that are still uploading input items for this batch job. The job is not
-        finished until this group is empty.
-        """
+        """Return the group of processes that still publish items. The job cannot finish until it is empty."""
         return self.client.group(f"each:publishing:{self.job}")
 
     def delete_unused(self) -> int:
@@ -193,33 +161,22 @@ class JobRecords:
             return items
 
     def delete(self) -> None:
-        """Delete all data of this batch job from the server. Call this only after all its
-        worker processes have stopped.
-        """
+        """Delete all data of the job. All its members must have stopped."""
         state = self.state()
         if state is not None:
             for generation, partitions in [(state.generation, state.partitions), *([state.old] if state.old else [])]:
                 self._delete_generation(generation, partitions)
             session = self.client.session
-            # The job's worker processes form a group that divides the work among them. Delete that
-            # group's data from the server too.
             group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
             drive(session.call(session.engine.drop(group.address)))
             self._job_cell().drop()
 
-    # The following methods read the progress of the partitions into which the job's items are divided.
-
     def count(self, state: JobState, known: JobCounters | None = None) -> JobCounters:
-        """Read how many items each partition of a batch job has, and how many of them are completed or have failed.
-
-        ``state`` is the job's state, which says which run of the job to count. ``known`` is the result of an earlier
-        call, if any. Partitions that were finished in that result are not read again.
-        """
+        """Read the counters of each partition, except those that were finished in ``known``, an earlier result."""
         numbers = None if known is None else known.unfinished
         counters = dict(enumerate(known.counters)) if known is not None else {}
         published = dict(enumerate(known.published)) if known is not None else {}
-        # The order of these two reads matters, because a batch job can get new items at any time. Read how many items
-        # are finished first, and the total second. An outdated total could make the job look complete.
+        # Items can be added at any time, so read the total last. An outdated total could make the job look finished.
         counters |= {p: PartitionCounters.load(value) for p, value in self._values(self._outcome_name, state, numbers)}
         published |= dict(self.published(state, numbers))
         return JobCounters(tuple(published.values()), tuple(counters.values()), state.retrials)
@@ -227,10 +184,7 @@ class JobRecords:
     def published(
         self, state: JobState, partitions: Sequence[int] | None = None
     ) -> Iterator[tuple[int, PublishedInput]]:
-        """Read how many input items have been uploaded to each partition of a batch job.
-
-        Return (partition number, `PublishedInput`) pairs. If ``partitions`` is None, read all partitions.
-        """
+        """Read (partition, `PublishedInput`) for ``partitions``, or for all if that is None."""
         return ((p, PublishedInput.load(value)) for p, value in self._values(self._input_name, state, partitions))
 
     def _values(
@@ -245,27 +199,14 @@ class JobRecords:
         counters = self.count(state)
         return counters.items > 0 and not counters.unfinished
 
-    # The following methods give access to the locks and cells (stored values) that make up a job.
-
     def lock(self, what: str) -> Lock:
-        """Return one of the batch job's two locks.
-
-        ``lock("job")`` protects the job's state. ``lock("in")`` is held while adding input items.
-        """
+        """Return a lock of the job: "job" protects its state, and "in" its input."""
         return self.client.lock(f"each:{what}:{self.job}", ttl_s=self.ttl_s)
 
     def input_cell(self, state: JobState, partition: int) -> Cell:
-        """Return a handle for reading and writing a batch job's input on the server.
-
-        The input is split into partitions, and the handle covers only ``partition``. Its items are stored in
-        blocks, one block per key.
-        """
         return self.client.cell(self._input_name(state, partition))
 
     def outcome_cell(self, state: JobState, partition: int) -> Cell:
-        """Return a handle to the server's key-value record that holds the results of one ``partition`` of a batch job.
-        Each completed or failed item has an entry.
-        """
         return self.client.cell(self._outcome_name(state, partition))
 
     def _job_cell(self) -> Cell:

@@ -15,9 +15,7 @@ from collections.abc import Sequence
 
 SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "ksh93", "mksh", "yash", "zsh"})
 OTHER_SHELLS = frozenset({"fish", "csh", "tcsh", "pwsh", "powershell", "cmd", "su", "runuser", "sg", "flock", "script"})
-"""Programs that run the argument after ``-c`` as a script, but not necessarily with the syntax of sh. holdfast cannot
-safely rewrite such a script.
-"""
+"""Programs that run the argument after ``-c`` as a script, perhaps not in sh's syntax. It cannot be rewritten."""
 
 REMOTE = frozenset({"ssh", "rsh", "mosh"})
 """Commands that pass all their arguments to a shell on another machine."""
@@ -34,9 +32,7 @@ FIRST_LINE = "holdfast_item=$1; shift; "
 REFERENCE = "${holdfast_item}"
 
 PLAIN = re.compile(rb"[A-Za-z0-9_@%+=:,./\x80-\xff-]+")
-"""A pattern for input items, such as file names, that have no special characters. Every shell reads such an item as a
-single word, wherever it appears in a script.
-"""
+"""Items that every shell reads as a single word, wherever they stand in a script."""
 
 COMPARISON = "-(?:eq|ne|lt|le|gt|ge)"
 SHELL = "(?:sh|bash|dash|ash|ksh|zsh|fish)"
@@ -44,16 +40,14 @@ SHELL = "(?:sh|bash|dash|ash|ksh|zsh|fish)"
 OBSCURE = re.compile(
     "|".join(
         (
-            # This matches shell syntax that is hard to analyse: backticks, here-documents, special
-            # quotes, arithmetic and comments.
+            # Hard to analyse: backticks, here-documents, special quotes, arithmetic and comments.
             r"`|<<|\$['\"\[]|\(\(|\\\{\}|(?:^|[\s;&|(])#",
-            # The next pattern finds the placeholder {} in shell code such as `a[{}]` or `${x:{}}`. Substituting
-            # untrusted input there is unsafe, because the shell may evaluate it as code.
+            # In `a[{}]` or `${x:{}}`, the shell may evaluate the item as code.
             r"\w\[[^]]*\{\}|\$\{[^}]*\{\}",
             rf"\[\[.*\s{COMPARISON}\s|\[\s+-v\b|\b(?:printf|test)\s+-v\b",
             r"\b(?:eval|trap|alias|source|let|declare|typeset|unset|ssh|rsh|su|watch|parallel|system|popen)\b",
             rf"\b(?:{SHELL}|script|flock|runuser)\b[^;|&\n]*\s-[a-zA-Z]*c\b|\b{SHELL}\s+<",
-            # This matches output that is piped into a shell, `at` or `batch`.
+            # Output that is piped into a shell, `at` or `batch`.
             rf"\|\s*(?:sudo\s+)?(?:\S*/)?(?:{SHELL}|at|batch)\s*(?:[-;&|)\n<>]|$)",
         )
     ),
@@ -66,22 +60,19 @@ hard to tell what is quoted.
 """
 
 SAFE_COMPARISON = re.compile(rf"""\)"?\s+{COMPARISON}\s+\d+\b""")
-"""A pattern for a shell test that compares a command's output with a literal number, as in ``$(wc -l < file) -gt 5``.
+"""A comparison such as ``$(wc -l < file) -gt 5``.
 
-A shell may evaluate the operands of a numeric comparison as code. A batch job therefore treats such comparisons as a
-risk when it puts untrusted input into a script. This form is exempt, because that input is not itself an operand.
+A shell may evaluate the operands of a numeric comparison as code. This form is exempt, because the item is not itself
+an operand.
 """
 
 CASE = re.compile(r"\bcase\b")
 
 
 def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
-    """Rewrite the command line ``argv`` to prevent shell injection through ``{}``, the placeholder for an input item.
+    """Rewrite ``argv`` against shell injection. Also return the indexes of arguments that could not be made safe.
 
-    For example, ``sh -c 'gzip {}'`` would otherwise execute the item ``$(reboot)``.
-
-    Return the new command line, and the indexes of any arguments that could not be made safe. The caller may insert an
-    item into such an argument only if the item has no special characters (see `PLAIN`).
+    Only an item that matches `PLAIN` may be inserted into such an argument.
     """
     found = _code(argv)
     if found is None:
@@ -90,19 +81,14 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
     code = with_references(argv[at]) if is_known else None
     if code is None:
         return tuple(argv), frozenset({at})
-    # In `sh -c CODE NAME ARG…`, NAME becomes $0 and the ARGs become $1, $2, and so on. Insert the placeholder `{}`
-    # after NAME, so that the shell receives the input item as $1 and not as code.
+    # In `sh -c CODE NAME ARG…`, NAME becomes $0. So the item goes after it, as $1.
     name, *others = argv[at + 1 :] or (shell,)
     return (*argv[:at], FIRST_LINE + code, name, "{}", *others), frozenset()
 
 
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
-    """Detect a risk of shell injection: an xargs-style ``{}`` inside a shell script, as in ``sh -c 'gzip {}'``.
-
-    Return (shell name, index of the script in ``argv``, whether we can parse that shell's syntax), or None.
-    """
-    # Find the arguments that contain `{}` among other text. A bare `{}`, as in `sh -c {}`, is not an injection: the
-    # user means to run the input as code.
+    """Find a script with ``{}``. Return (shell, index in ``argv``, whether its syntax is known), or None."""
+    # A bare `{}`, as in `sh -c {}`, is no injection: the user means to run the item as code.
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):
         name = os.path.basename(argument).removesuffix(".exe")
@@ -125,9 +111,7 @@ def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
 
 
 def _remote_command(argv: Sequence[str], start: int) -> range:
-    """Return the indexes of the items in ``argv`` that make up the remote command of an ssh call, that is, the
-    arguments after the host name. ``start`` is the index of ssh's first argument.
-    """
+    """Return the indexes of ssh's remote command. Its first argument is at ``start``."""
     has_host, number = False, start
     while number < len(argv) and (argv[number].startswith("-") or not has_host):
         has_host = has_host or not argv[number].startswith("-")
@@ -136,10 +120,7 @@ def _remote_command(argv: Sequence[str], start: int) -> range:
 
 
 def _after_options(argv: Sequence[str], start: int) -> int:
-    """Return the index of SCRIPT in a command line like ``sh -e -c SCRIPT``, or 0 if the shell has no option -c.
-
-    ``start`` is the index in ``argv`` of the shell's first argument.
-    """
+    """Return the index of SCRIPT in ``sh -e -c SCRIPT``, or 0 without -c. The first argument is at ``start``."""
     has_code, number = False, start
     while number < len(argv) and argv[number][:1] in ("-", "+") and argv[number] not in ("-", "--"):
         option = argv[number]
@@ -152,25 +133,18 @@ def _after_options(argv: Sequence[str], start: int) -> int:
 
 
 def with_references(code: str) -> str | None:
-    """Replace each ``{}`` in the shell script ``code`` with a properly quoted
-    ``${holdfast_item}``, and return the result.
-
-    That variable will hold an input item. Passing the item in a variable keeps the shell from executing it as code.
-    Return None if the replacement might change the meaning of the script.
-    """
+    """Replace each ``{}`` with a properly quoted `REFERENCE`. Return None if that might change the script's meaning."""
     if OBSCURE.search(SAFE_COMPARISON.sub(")", code)):
         return None
     references = {"'": f"""'"{REFERENCE}"'""", '"': REFERENCE, ")": f'"{REFERENCE}"'}
     done: list[str] = []
-    # While we scan the shell script, this stack holds the closing character of each open quote or parenthesis. The
-    # bottom entry is never popped, and stands for unquoted text.
+    # The closing characters of the open quotes and parentheses. The first entry stands for unquoted text.
     ends = [")"]
     number = 0
     while number < len(code):
         letter, end = code[number], ends[-1]
         if len(ends) > 1 and CASE.match(code, number):
-            # A shell `case` statement contains unmatched ")" characters, which would confuse this parser. Return None
-            # to say that the script cannot be rewritten safely.
+            # A `case` statement has unmatched ")", which would confuse this parser.
             return None
         if code.startswith("{}", number):
             done.append(references[end])

@@ -1,6 +1,4 @@
-"""The worker threads of a batch job (`holdfast each`). They run the user's command for each input item, and
-record whether it succeeded.
-"""
+"""The worker threads of a job, which run the command for its items and record the outcomes."""
 
 from __future__ import annotations
 
@@ -25,24 +23,19 @@ log = get_logger("holdfast.each")
 
 RETRY_MIN_S = 0.2
 RETRY_MAX_S = 10.0
-"""The delay before a failed job item is retried starts at `RETRY_MIN_S` seconds. It doubles with
-each try, up to `RETRY_MAX_S`.
-"""
+"""The delay before a retry doubles with each try, between these bounds."""
 
 WAIT_S = 0.5
-"""How many seconds to postpone a previously failed job item, while it is still undecided
-whether to retry or skip it.
-"""
+"""How long an item that failed in an earlier run is postponed while its retry is undecided."""
 
 LEFT_OUT = "left out of this run, since this item failed before and is no longer in the input"
 
 
 class ItemRunner:
-    """Runs the user's command for each input item of a batch job, and records the outcomes. All worker threads of a
-    process share one instance.
+    """What all worker threads of a process share.
 
-    ``tell`` shows a message to the user. ``wake`` makes the main thread check the job's state. If ``printer`` is None,
-    the command's output is not captured.
+    ``tell`` shows a message, and ``wake`` makes the main thread check the job. Without a ``printer``, output is not
+    captured.
     """
 
     def __init__(
@@ -56,10 +49,9 @@ class ItemRunner:
         wake: Callable[[], None],
         printer: OutputPrinter | None,
     ) -> None:
-        self.is_unused = True  # True until the user's command is first run.
+        self.is_unused = True  # until the command is first run
         self.earlier = EarlierFailures()
-        # Maps item id to exit code, for each input item whose failure aborted the batch job. An entry is removed when
-        # it is saved on the server.
+        # The exit codes of the items that stopped the job, by id, until they are stored.
         self.stopped_by: dict[str, int] = {}
         self._records = records
         self._command = command
@@ -72,9 +64,7 @@ class ItemRunner:
         self._printer = printer
 
     def work(self) -> None:
-        """Run one worker thread of a batch job until this process stops working on the job. The thread fetches input
-        items from the server, and runs the user's command for them.
-        """
+        """Run one worker thread until this member stops."""
         while (task := self._partitions.next_task(self._command.batch, self._command.room)) is not None:
             try:
                 if task.items:
@@ -89,8 +79,7 @@ class ItemRunner:
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
         try:
-            # Check that the batch job is still running before taking over a partition of its items. The previous owner
-            # may have just stopped the job because an item failed. Without this check, that item would run again.
+            # The previous owner may have just stopped the job because an item failed, and that item must not run again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
         except (StaleToken, LeaseLost):
@@ -109,9 +98,6 @@ class ItemRunner:
         return stopped
 
     def _run(self, task: WorkerTask) -> None:
-        """Run the user's command for the batch job items in ``task``, and record the outcome. If the command fails and
-        has retries left, schedule a retry instead.
-        """
         part, items, tries = task
         items = [one for one in items if self._is_wanted(part, one, tries)]
         outcome = self._outcome(part, items, tries) if items else None
@@ -129,11 +115,7 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether a batch job should run ``item`` now. Only an item that failed in an earlier run can get False.
-
-        This method requeues such an item while its retry is undecided. If it will not be retried, this
-        method records it as failed.
-        """
+        """Return whether to run ``item`` now. One that failed in an earlier run may be postponed or listed as dead."""
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:
             self._partitions.retry(part, [item], tries, WAIT_S)
@@ -143,10 +125,7 @@ class ItemRunner:
         return action is ItemAction.RUN
 
     def _outcome(self, part: OwnedPartition, items: Sequence[JobItem], tries: int) -> CommandOutcome | None:
-        """Run the user's command once for ``items`` of a batch job, print its output, and return the outcome.
-
-        Return None without running it if this process is stopping, or is no longer responsible for these items.
-        """
+        """Run the command once and print its output. Return None instead if the member or the partition is closing."""
         command = RunningCommand(self._command)
         self._partitions.commands[command] = part
         try:
@@ -166,9 +145,6 @@ class ItemRunner:
             del self._partitions.commands[command]
 
     def _report_lost_output(self, items: Sequence[JobItem], outcome: CommandOutcome) -> None:
-        """Tell the user that ``items`` of a batch job were processed, but their output was lost. Stop the job unless
-        the setting ``keep_going`` is on.
-        """
         why = f"CMD has run for {len(items)} items, from {items[0].text!r} on, but {outcome.note}"
         self._tell(why)
         with self._summary_lock:
@@ -177,10 +153,7 @@ class ItemRunner:
             self._stop(why)
 
     def _record(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, outcome: CommandOutcome) -> None:
-        """Mark ``items`` of a batch job as completed on the server, and update this process's statistics.
-
-        If this process has lost its lease on the items, the server refuses the write, and they may be run again.
-        """
+        """Record completed items. If the lease is lost, the write is refused and they may run again."""
         left = len(items)
         try:
             for recorded in part.record(items, outcome, tries):
@@ -203,9 +176,6 @@ class ItemRunner:
             self._partitions.discard(part)
 
     def _fail(self, part: OwnedPartition, item: JobItem, tries: int, outcome: CommandOutcome) -> None:
-        """Handle an item of a batch job that has failed permanently. If ``keep_going`` is set, put it on the job's
-        dead-letter list; otherwise stop the job.
-        """
         why = f"{item.text!r} failed with exit code {outcome.code} after {count(tries, 'try', 'tries')}"
         why += f": {outcome.note}" if outcome.note else ""
         self._tell(why)
@@ -220,18 +190,13 @@ class ItemRunner:
         self._stop(why)
 
     def _list_as_dead(self, part: OwnedPartition, item: JobItem, tries: int, outcome: CommandOutcome) -> None:
-        """Put a failed ``item`` on a batch job's dead-letter list. The write is skipped if this process has lost its
-        lease on the item's partition ``part``.
-        """
         try:
             part.fail(item, outcome, tries)
         except (StaleToken, LeaseLost):
             self._partitions.discard(part)
 
     def _stop(self, why: str) -> None:
-        """Mark the batch job as failed for the reason ``why``, and start no more work in this process. The main thread
-        then tells the other worker processes to stop.
-        """
+        """Mark the job as failed, and start no more work. The main thread tells the other members."""
         with self._summary_lock:
             self._summary.why = self._summary.why or why
             self._summary.status = "failed"
