@@ -35,11 +35,7 @@ class RenewalHelper(Protocol):
         """
 
     def beat(self) -> None:
-        """Send a heartbeat to the helper process that renews this client's leases, to show that
-        the client is still running.
-        """
-        # If this method is not called for `hang_s` seconds (an option of `connect`), the helper process assumes that
-        # the client hangs, and stops renewing its leases.
+        """Show that the client still runs. Without a beat for `connect`'s ``hang_s``, the helper stops renewing."""
 
     def dismiss(self) -> None:
         """Tell the helper process that renews this client's leases to stop renewing them and to exit."""

@@ -108,10 +108,7 @@ class RenewalQueue(Generic[T]):
         return call
 
     def over(self, call: RenewalCall[T], now: float, *, answered: bool) -> None:
-        """Record that ``call``, a request to renew a batch of leases, finished at the time
-        ``now``, with or without success.
-        """
-        # `answered` is true if the server's reply covered every lease in the request.
+        """Record that ``call`` has ended. ``answered`` says whether the reply covered all its claims."""
         self._calls.discard(call)
         if answered:
             self._answer_s += (now - call.sent - self._answer_s) / 4

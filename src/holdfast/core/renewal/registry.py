@@ -1,4 +1,4 @@
-"""Keeps track of the locks that one client holds or waits for, and records when each is released or lost."""
+"""Keeps track of a client's claims, and of how each ends."""
 
 from __future__ import annotations
 
@@ -16,16 +16,14 @@ from .log_lines import ClaimWarnings
 from .releases import BackgroundReleases
 
 RENEW_SHARE, JITTER = 1 / 3, 0.1
-"""A lease is renewed once the fraction ``RENEW_SHARE`` of its TTL has passed. ``JITTER`` varies that at random, between
-30 % and about 37 % of the TTL.
+"""A lease is renewed after this share of its TTL, with jitter: between 30 % and about 37 %.
 
-Each client picks its fraction once. So one client renews its leases together, but different
-clients renew at different times.
+Each client draws its share once. So it renews its leases together, and at other times than other clients.
 """
 
 
 class ClaimRegistry(ABC):
-    """The locks that one client holds or waits for."""
+    """The claims of one client."""
 
     def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
         self.engine = engine
@@ -33,16 +31,15 @@ class ClaimRegistry(ABC):
         self.helper: RenewalHelper | None = None
         self.renew_share = RENEW_SHARE * (1 - JITTER + 2 * JITTER * runtime.random())
         self.claim_states: dict[str, ClaimState] = {}
-        self.signals_missed_at = -NEVER_S  # notifications that were sent before this time may have been missed
+        self.signals_missed_at = -NEVER_S  # signals that were sent before this time may have been missed
         self.closing = False
         self.warnings = ClaimWarnings(runtime.now)
         self._by_session = engine.capabilities.ttl_s is not None
         self._releases = BackgroundReleases(engine, runtime, patience_s, self._call_ended)
-        # Maps ids to the leases that we no longer use, but that the server may still consider held.
+        # The claims that have ended here, but that the engine may still have, by id.
         self.unreleased = self._releases.claims
         self.confirm_release = self._releases.confirm
-        # These lock requests have changed, so the time of their next lease renewal or release must be recomputed. The
-        # dict serves as an ordered set.
+        # An ordered set of the claims that must be scheduled anew.
         self._changed: dict[ClaimState, None] = {}
         self._running = False
         self._mailbox = runtime.mailbox()
@@ -50,19 +47,13 @@ class ClaimRegistry(ABC):
 
     @abstractmethod
     async def _run(self) -> None:
-        """Run the background loop that renews this client's leases.
-
-        The loop also sends pending releases, for locks that the client no longer uses but the
-        server may still list as held.
-        """
+        """Run the renewer's loop."""
 
     @abstractmethod
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None: ...
 
     def reschedule(self, claim_state: ClaimState) -> None:
-        """Tell the client's lease-renewal loop when this lease must next be renewed or released. Start that background
-        loop if it is not running.
-        """
+        """Have the loop schedule a claim anew, and start the loop if need be."""
         if not self._running:
             self.runtime.spawn(self._run(), "holdfast-renewer")
             self._running = True
@@ -72,17 +63,15 @@ class ClaimRegistry(ABC):
             self._mailbox.post(Signal(model.NUDGE))
 
     def wake(self) -> None:
-        """Wake the background loop that renews leases."""
         now = self.runtime.now()
         if now < self._wake_at:
             self._wake_at = now
             self._mailbox.post(Signal(model.NUDGE))
 
     def warn(self, message: str, claim: str, why: object) -> None:
-        """Buffer a warning about a lock, so that similar warnings can be logged in one line.
+        """Buffer a warning, so that similar ones share a line.
 
-        ``message`` is a template such as "release of %s failed: %s". ``claim`` is the lock's name, and fills the first
-        ``%s``. ``why`` is the reason, and fills the second.
+        ``claim`` and ``why`` fill the two ``%s`` of ``message``.
         """
         self.warnings.add(message, claim, why)
         if self.closing:
@@ -90,21 +79,15 @@ class ClaimRegistry(ABC):
         else:
             self.wake()
 
-    # The following methods update the state of a lock request from the engine's replies and notifications.
-
     def acknowledge(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
-        """Update the client's record of a lease, including its expiry time, from the server's reply ``status``.
-        ``sent`` is the time at which the request was sent.
-        """
+        """Update a claim state, and its deadline, from the reply to a request that was sent at ``sent``."""
         claim_state.acknowledge(sent, status, self.renew_share)
         if status.state is State.WAITING and sent < max(self.signals_missed_at, claim_state.check_signalled_at):
             # Since this request was sent, signals may have been lost, or one has said that the reply is outdated.
             claim_state.check_at = self.runtime.now()
 
     def handle_reply(self, claim_state: ClaimState, status: ClaimStatus, sent: float) -> None:
-        """Update the client's record of a lease (``claim_state``) with ``status``, the server's reply to a renewal
-        request. ``sent`` is the time at which that request was sent.
-        """
+        """Handle the reply to a renewal that was sent at ``sent``."""
         if status.state is State.GONE:
             self.mark_gone(claim_state)
             return
@@ -121,7 +104,6 @@ class ClaimRegistry(ABC):
             if claim_state.admitted:
                 claim_state.report("renewed")
             else:
-                # The lock has been granted in the meantime, so wake the thread or task that is waiting for it.
                 claim_state.mailbox.post(Signal(model.ADMITTED, claim_state.claim.id))
         if status.wanted:
             self.mark_wanted(claim_state)
@@ -143,9 +125,7 @@ class ClaimRegistry(ABC):
             claim_state.observer.on_wanted(claim_state)
 
     def mark_unsure(self, claim_state: ClaimState, error: object) -> None:
-        """Record that renewing a lease failed. Until a renewal succeeds, the lease is marked "unsure": the client
-        cannot tell whether it still holds the lock.
-        """
+        """Record that a renewal failed. The lease is "unsure" until one succeeds."""
         if not claim_state.unsure:
             claim_state.unsure = True
             self.warn("renewal of %s failed, retrying: %s", claim_state.turnstile.address, error)
@@ -173,11 +153,11 @@ class ClaimRegistry(ABC):
         claim_state.deadline = now + claim_state.claim.ttl_s  # the engine has just renewed the claim
         self.release_later(claim_state, now)
 
-    # The following methods handle the end of a lease.
-
     def remove(self, claim_state: ClaimState) -> bool:
-        """Unregister a lease, so that it is no longer renewed. Return False if it was not registered any more."""
-        # If several threads call this, only one of them gets True. That thread has to mark the lease as ended.
+        """Stop renewing a claim, and return whether it was registered.
+
+        Of several threads only one gets True, and that one has to end the claim.
+        """
         # A client that attaches what it has detached has two states with one id. The old one must not remove the new.
         id = claim_state.claim.id
         if self.claim_states.get(id) is not claim_state or self.claim_states.pop(id, None) is None:
@@ -186,9 +166,10 @@ class ClaimRegistry(ABC):
         return True
 
     def end(self, claim_state: ClaimState, how: str, why: str = "") -> None:
-        """Mark a lease as ended, and wake everything that waits for its end."""
-        # `how` is "released", "lost", "given up" (the client stopped waiting) or "detached" (the lease passed to
-        # another process). `why` is an explanation to show in error messages.
+        """Mark a claim as ended, and wake everything that waits for that.
+
+        ``how`` is "released", "lost", "given up" or "detached". ``why`` appears in error messages.
+        """
         claim_state.ended, claim_state.why, claim_state.handle = how, why, None
         if self.helper is not None:
             self.helper.drop(claim_state)
@@ -202,39 +183,35 @@ class ClaimRegistry(ABC):
             claim_state.report("handed_over" if how == "released" and claim_state.wanted else step, why)
 
     def lose(self, claim_state: ClaimState, why: str) -> None:
-        """Mark a lock as lost, and notify the thread or task that holds it or waits for it."""
-        # Does nothing if it was released or lost before.
+        """Mark a claim as lost, and tell its holder or waiter. Do nothing if it has ended before."""
         if not self.remove(claim_state):
             return
-        # Another thread may mark the lock as held at this moment, in `Session.mark_held`. That method sets `admitted`,
-        # and then checks whether the lock request was removed. We must use the opposite order: remove the request, and
-        # then read `admitted`. At least one of the two threads then sees the other's change.
+        # `Session.mark_held` may run at this moment. It sets `admitted` and then checks for removal; we remove and then
+        # read `admitted`. So at least one of the two sees the other's change.
         if claim_state.admitted:
             self.end_as_lost(claim_state, why)
         else:
             claim_state.mailbox.post(Signal(model.GONE, claim_state.claim.id))
 
     def end_as_lost(self, claim_state: ClaimState, why: str) -> None:
-        """Mark a lease as lost, log a warning, and call the user's functions for lost leases."""
+        """End a lease as lost, warn, and run its callbacks."""
         # Mark the lease as lost first, so that a release at the same moment raises `LeaseLost`.
         self.end(claim_state, "lost", why)
         self.warn("lost %s: %s", f"{claim_state.turnstile.address} (token {claim_state.token})", why)
         if self._by_session and claim_state.first_sent is not None:
-            # Some engines keep a lock for as long as its client is connected. The server may therefore still list us
-            # as the holder, so release the lock explicitly.
+            # Such an engine keeps a claim as long as its client is connected.
             self.release_later(claim_state, self.runtime.now())
         self.run_lost_callbacks(claim_state)
         claim_state.mailbox.post(Signal(model.LOST, claim_state.claim.id))
 
     def run_lost_callbacks(self, claim_state: ClaimState) -> None:
-        """Call the functions that the user has registered for the loss of a lease, each only once."""
+        """Run each ``on_lost`` callback once."""
         with contextlib.suppress(IndexError):
             while True:
                 self.runtime.notify(claim_state.on_lost.pop(0))
 
     def release_later(self, claim_state: ClaimState, due: float) -> None:
-        """Schedule the lease that ``claim_state`` tracks to be released in the background at the time ``due``."""
-        # A release that fails is retried until the engine confirms it, or until the lease has expired anyway.
+        """Release a claim in the background at ``due``. Retry until the engine confirms it or the claim expires."""
         if claim_state.deadline == NEVER_S:
             claim_state.deadline = self.runtime.now() + claim_state.claim.ttl_s
         capabilities = self.engine.capabilities
@@ -249,7 +226,7 @@ class ClaimRegistry(ABC):
         self.reschedule(claim_state)
 
     def release_unused(self, claim_state: ClaimState) -> None:
-        """Release a lease that no thread or task is using. The request to the server is sent in the background."""
+        """Release, in the background, a lease that no thread or task is using."""
         now = self.runtime.now()  # before the claim is removed, so that an interrupt here loses nothing
         if self.remove(claim_state):
             self.end(claim_state, "released")

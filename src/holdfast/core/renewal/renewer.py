@@ -1,7 +1,4 @@
-"""A client's background loop, which renews its leases. A held lock has a lease, and so does a place in a lock's queue.
-
-The loop also sends pending releases, for locks that the client no longer uses but the server may still list as held.
-"""
+"""The renewer: a loop that renews a client's claims, admitted or waiting, and sends its pending releases."""
 
 from __future__ import annotations
 
@@ -39,10 +36,10 @@ their number.
 
 
 class Renewer(ClaimRegistry):
-    """The background loop of a client that renews its leases, and notices when one has expired."""
+    """The background loop of a session.
 
-    # The attribute `behind` is true while renewals are running late, that is, while leases close to expiry are still
-    # waiting to be renewed. During that time the client acquires no new leases.
+    ``behind`` is true while leases close to expiry still wait for their renewal. The client then makes no new claims.
+    """
 
     def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
         super().__init__(engine, runtime, patience_s=patience_s)
@@ -58,8 +55,6 @@ class Renewer(ClaimRegistry):
         self._may_check_at = -NEVER_S
         self._owes_check = False
 
-    # The following methods make up the background loop that renews and releases leases.
-
     async def _run(self) -> None:
         if next(self._started):
             # Two threads may have started this loop at the same time, but one is enough.
@@ -74,12 +69,9 @@ class Renewer(ClaimRegistry):
                 self._wake_at = self.runtime.now() + 0.1
 
     async def _round(self) -> None:
-        """Run one pass of the renewal loop: end the leases that have expired, and send the renewals
-        and releases that are due.
-        """
+        """End the leases that have expired, and send the renewals and releases that are due."""
         if self.runtime.now() >= self._wake_at:
-            # The renewal loop's alarm has gone off, so clear it. Other threads would otherwise assume that the loop is
-            # about to wake by itself, and would not wake it for a new lease.
+            # Otherwise other threads would assume that the loop is about to wake, and not wake it for a new lease.
             self._wake_at = NEVER_S
         if self.helper is not None:
             self.helper.beat()
@@ -116,8 +108,7 @@ class Renewer(ClaimRegistry):
             if not claim_state.admitted:
                 claim_state.check_at = now
             elif claim_state.observer is not None:
-                # We may have missed a notification that another client is waiting for a lock that we hold. Renew the
-                # lock's lease now, because the server's reply also says whether anyone is waiting.
+                # The signal that another client waits may be lost. The reply to a renewal says so too.
                 claim_state.due = min(claim_state.due, now)
             else:
                 continue
@@ -158,8 +149,7 @@ class Renewer(ClaimRegistry):
                     await self._pause()
                 batch = changed[start : start + AT_ONCE]
                 for claim_state in batch:
-                    # `_changed` holds the leases that need rescheduling. Remove each lease before rescheduling it, not
-                    # after. Another thread may add it again meanwhile, and that must not be lost.
+                    # Remove it first: another thread may add it again meanwhile, and that must not be lost.
                     self._changed.pop(claim_state, None)
                 self._schedule.add(claim_state for claim_state in batch if self._has(claim_state))
             takes = False
@@ -199,10 +189,7 @@ class Renewer(ClaimRegistry):
         self.wake()
 
     async def _run_beside(self, protocol: Coroutine[Any, Any, None], name: str) -> None:
-        """Run ``protocol``, a coroutine, in a new background thread or task called ``name``.
-
-        If the thread or task cannot be started, await the coroutine here instead.
-        """
+        """Run ``protocol`` in a new thread or task, or here if none can be started."""
         try:
             self.runtime.spawn(protocol, name)
         except RuntimeError:
@@ -211,8 +198,6 @@ class Renewer(ClaimRegistry):
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None:
         self._changed.update(dict.fromkeys(claim_states))
         self.wake()
-
-    # The following methods send the renewal requests and handle their replies.
 
     async def _send_renewals(self) -> None:
         while call := self._renewals.next_call(self.runtime.now()):
@@ -235,12 +220,9 @@ class Renewer(ClaimRegistry):
             self._call_ended(call.claims)
 
     async def _renew(self, due: list[ClaimState], until: float) -> bool:
-        """Renew the leases in ``due``, waiting for replies until the time ``until``. Return whether
-        every renewal was answered.
-        """
+        """Renew ``due``, and return whether every renewal was answered by ``until``."""
         for claim_state in due:
-            # Flag the lease as having a renewal in flight. If the lease is released meanwhile, the release tells the
-            # server to reject that renewal, which could otherwise revive the lease.
+            # A release in the meantime then tells the engine to reject this renewal, which could revive the claim.
             claim_state.renewing = True
         try:
             left = [claim_state for claim_state in due if claim_state.claim.id in self.claim_states]
@@ -251,13 +233,11 @@ class Renewer(ClaimRegistry):
 
     async def _renew_all(self, due: list[ClaimState], until: float) -> bool:
         sent = self.runtime.now()
-        # Note which leases we are asking the server to renew. Another thread may replace one of them before the reply
-        # arrives, and the reply would not apply to the new lease.
+        # Another thread may replace a claim before the reply arrives, and the reply would not apply to the new one.
         claims = [claim_state.claim for claim_state in due]
         requests = list(self.engine.renew([(one.turnstile, claim) for one, claim in zip(due, claims, strict=True)]))
         answered: set[str] = set()
-        # The ids of leases that the server renewed, although this client had stopped using
-        # them by the time of the reply.
+        # The claims that the engine renewed although the client had ended them.
         ended: set[str] = set()
         error: Exception | None = None
         for reply in await self.runtime.call_many(requests, max(LEAST_CALL_S, until - sent)):
@@ -276,8 +256,7 @@ class Renewer(ClaimRegistry):
             if claim_state.claim.id != claim.id:
                 continue
             if claim.id not in answered and not claim_state.ended:
-                # This renewal got no reply, so mark its outcome as unknown: it may still reach the server, even after
-                # the lock has been released.
+                # The renewal may still reach the engine, even after a release.
                 claim_state.unknown = True
                 if sent + trusted_s(claim.ttl_s) < claim_state.deadline < NEVER_S:
                     continue  # a later renewal has succeeded meanwhile
@@ -285,16 +264,12 @@ class Renewer(ClaimRegistry):
                 claim_state.check_at = NEVER_S
                 self.mark_unsure(claim_state, error)
             elif claim.id in ended and claim_state.ended == "lost":
-                # This client gave the lease up as lost, but the renewal still succeeded on the server. Release the
-                # lease there, or it would block other clients until it expires.
+                # The lease was given up as lost, yet renewed. It would block others until it expires.
                 claim_state.deadline = sent + claim_state.claim.ttl_s
                 self.release_later(claim_state, now)
         return error is None
 
     def _check_behind(self) -> None:
-        """Check whether this client has fallen behind in renewing its leases, and store the result in ``self.behind``.
-        If it has, log a warning. A client that is behind must not acquire more locks.
-        """
         now = self.runtime.now()
         behind = self._renewals.is_behind(now)
         if behind and now >= self._warn_behind_at:
@@ -304,22 +279,16 @@ class Renewer(ClaimRegistry):
         self.enters.hold_back(behind)
 
     def behind_message(self) -> str:
-        """Return the error message saying that this client is late in renewing its leases, and so
-        refuses to acquire more locks.
-        """
         return (
             f"renewals are late: this client cannot keep up with renewing the {len(self.claim_states):,} "
             f"locks that it holds or waits for on {self.engine.capabilities.engine}. It takes no more locks "
             "for now; hold fewer, or give them a longer ttl_s"
         )
 
-    # The following methods release leases whose objects were garbage-collected while the lock was still held.
-
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
-        """Schedule a background release of a lock that the application forgot to release.
+        """Schedule the release of a lease whose object was garbage-collected.
 
-        ``leave`` is an optional cleanup callback that runs first. It can return None to skip the release, for example
-        to keep the lock held for reuse.
+        ``leave`` runs first. If it returns None, the lease is kept, for example for reuse.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
@@ -346,7 +315,7 @@ class Renewer(ClaimRegistry):
                 stacklevel=2,
             )
         except ResourceWarning:
-            # The application may turn warnings into errors, and that must not stop the loop that renews leases.
+            # The application may turn warnings into errors, which must not stop the renewer.
             log.exception(
                 "a lease was garbage-collected without being released, so holdfast releases it now; the "
                 "ResourceWarning below names the lock"
@@ -360,7 +329,7 @@ class Renewer(ClaimRegistry):
         return True
 
     async def close(self) -> None:
-        """Release all leases of the client, and stop the background loop that renews them."""
+        """Release all claims, and stop the loop."""
         self.closing = True
         self._mailbox.post(Signal(model.NUDGE))
         self.enters.close()
@@ -387,9 +356,6 @@ class Renewer(ClaimRegistry):
         return len(batch) == AT_ONCE
 
     async def _stop_helper(self, helper: RenewalHelper) -> None:
-        """Ask the helper process that renews this client's leases to exit, and kill it if it has not done
-        so within `CLOSE_S` seconds.
-        """
         helper.dismiss()
         kill_at = self.runtime.now() + CLOSE_S
         until = kill_at + CLOSE_S
@@ -401,8 +367,7 @@ class Renewer(ClaimRegistry):
         for claim_state in self.claim_states.values():
             claim_state.ended, claim_state.why = "lost", why
             claim_state.deadline, claim_state.helper_deadline = -NEVER_S, None
-            # The lease belongs to the parent process. Clear these references, so that the forked child neither releases
-            # the lease nor reports events about it.
+            # The child must neither release the parent's lease nor report events about it.
             claim_state.handle = claim_state.life = None
         self.claim_states.clear()
         self._releases.clear()

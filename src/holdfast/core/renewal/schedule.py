@@ -63,9 +63,10 @@ class RenewalSchedule:
         heapq.heappush(self._heap, (at, next(self._numbers), claim_states))
 
     def take(self, now: float) -> list[ClaimState]:
-        """Return the leases that must be renewed or released now, and remove them from the schedule."""
-        # Stop after about `AT_ONCE` leases, and leave the rest for the next call. If there is room, also take leases
-        # that will need renewing shortly, so that one request renews them all.
+        """Remove and return up to about `AT_ONCE` claims that are due.
+
+        If there is room, add those that are due shortly, so that one request renews them all.
+        """
         taken: list[ClaimState] = []
         not_yet: list[tuple[float, list[ClaimState]]] = []
         early_s, checked = 0.0, 0
