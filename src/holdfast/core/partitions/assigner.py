@@ -1,11 +1,8 @@
-"""Reassigns the partitions of a workload when a process joins or leaves the group that shares them.
+"""Makes a new assignment when a member joins or leaves.
 
-Any process in the group can do this while it holds a lock, so there is no coordinator that could fail. The
-process that joined first acts at once. If it does not, the second acts a little later, and so on. The module
-`intervals` defines these delays.
-
-The new assignment is written with the lock's fencing token, so a process that was paused cannot overwrite a newer one.
-Releasing the lock notifies all processes, which then read the new assignment.
+Any member can do so under a lock, so there is no coordinator that could fail. The oldest acts at once, the second a
+little later, and so on (see `intervals`). The assignment is in a cell, so a paused member cannot overwrite a newer one.
+The release of the lock signals all members to read it.
 """
 
 from __future__ import annotations
@@ -35,18 +32,11 @@ from .worker import NOBODY, Preference, Worker
 log = get_logger("holdfast.partitions")
 
 LOCK_TTL_S = 3.0
-"""The TTL, in seconds, of the lock that a process holds while it reassigns partitions.
-
-Reassigning takes only milliseconds. The TTL is short because the other processes must wait for it to
-run out if the holder dies.
-"""
+"""The TTL of the assignment's lock. Assigning takes milliseconds, and the others wait this long if the holder dies."""
 
 
 async def read(session: Session, group: Turnstile, timeout_s: float | None) -> Assignment:
-    """Read from the server which process in ``group`` should own each partition of their shared workload.
-
-    Raises `Misuse` if those processes split the workload into a different number of partitions than the caller does.
-    """
+    """Read the assignment. Raises `Misuse` if the members use another number of partitions."""
     requests: list[Any] = [session.engine.look(group), session.engine.read(group.address, [])]
     snapshot, cell = await session.call_many(requests, deadline(session.runtime, timeout_s))
     check_count(group, snapshot)
@@ -54,10 +44,7 @@ async def read(session: Session, group: Turnstile, timeout_s: float | None) -> A
 
 
 async def members(session: Session, group: Turnstile, timeout_s: float | None) -> list[Participant]:
-    """Return the processes in ``group``, which divide a workload among themselves, in the order in which they joined.
-
-    Each comes with its current weight, the relative size of its share of the work.
-    """
+    """Return the members in the order in which they joined, each with its current weight."""
     requests: list[Any] = [session.engine.look(group), session.engine.read(group.address, [])]
     snapshot, cell = await session.call_many(requests, deadline(session.runtime, timeout_s))
     asked = {one.member: one.weight for one in loaded(cell.value, group.capacity).preferences}
@@ -65,9 +52,7 @@ async def members(session: Session, group: Turnstile, timeout_s: float | None) -
 
 
 async def owners(session: Session, group: Turnstile, timeout_s: float | None) -> dict[int, str]:
-    """Return which process now owns each partition of a shared workload, as a dict by partition number. Partitions
-    without an owner are left out.
-    """
+    """Return the owner of each partition that has one."""
     turnstiles = [partition_turnstile(group.name, partition) for partition in range(group.capacity)]
     looks = [session.engine.look(turnstile) for turnstile in (group, *turnstiles)]
     snapshot, *found = await session.call_many(looks, deadline(session.runtime, timeout_s))
@@ -76,9 +61,7 @@ async def owners(session: Session, group: Turnstile, timeout_s: float | None) ->
 
 
 class Assigner(PartitionObserver):
-    """Divides a workload's partitions among a group of processes. It divides them anew whenever a process
-    joins or leaves the group.
-    """
+    """An observer that also makes new assignments."""
 
     def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox) -> None:
         super().__init__(session, group, mailbox)
@@ -86,11 +69,7 @@ class Assigner(PartitionObserver):
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
-        """Return the time at which to call the method `act` next.
-
-        That method rebalances partitions (shards of a workload) among worker processes, and later checks that they
-        have reached their new owners.
-        """
+        """Return when `act` is due."""
         return min(self._make_at(), self.transfers.check_at if self._outdated_since == NEVER_S else NEVER_S)
 
     def _make_at(self) -> float:
@@ -99,27 +78,20 @@ class Assigner(PartitionObserver):
     def _due_at(self) -> float:
         if self._outdated_since < NEVER_S:
             if self._has_no_live_owner:
-                # No live worker has any work assigned, so a reassignment is due immediately. Skip the usual delay that
-                # gives more workers time to join.
+                # Nobody is working, so do not wait for more members to join.
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # When a worker process leaves, its work is reassigned after a grace period. We have not yet read the latest
-            # assignment of work, which says who has left. Until we have, nothing is due.
+            # Only the latest assignment says who is away, and we have not read it.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
     async def act(self) -> None:
-        """Rebalance the partitions (shards of a workload) among the running worker processes, if that is due.
-
-        Otherwise, follow up on the last rebalancing when it is time: check that the moved partitions
-        have reached their new owners.
-        """
+        """Make a new assignment if one is due, or else check the transfers of the last one if that is due."""
         now = self._session.runtime.now()
         if self._make_at() <= now:
             if not self._is_fresh:
-                # Redistributing the work needs an up-to-date list of processes. Fetch it now, before locking, so that
-                # the lock is held only briefly.
+                # List the members before locking, so that the lock is held only briefly.
                 self._list_at = 0.0
                 await self.look()
                 if self._make_at() > self._session.runtime.now():
@@ -132,22 +104,13 @@ class Assigner(PartitionObserver):
             await self.transfers.check()
 
     async def change(self, change: Callable[[Assignment], Assignment], why: str) -> None:
-        """Update the server's table of which process should own each partition of a shared workload. The
-        update is made under a lock.
-
-        ``change`` takes the current table and returns the new one. ``why`` is a reason to
-        record in the table's history.
-        """
+        """Under the lock, apply ``change`` to the assignment and make the next one. ``why`` goes into its history."""
         claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
         await leases.acquire(self._session, claim_state, Queue(), None)
         await self._assign(claim_state, change, why)
 
     async def store_loads(self, loads: Mapping[int, float | None]) -> None:
-        """Save on the server how busy each partition of a workload is. ``loads`` maps partition numbers to
-        measurements, such as records per second.
-
-        No partition moves to another worker, and the update does not count as a new assignment.
-        """
+        """Store loads, by partition. No partition moves, and the epoch stays."""
         session = self._session
         claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
         await leases.acquire(session, claim_state, Queue(), None)
@@ -191,24 +154,14 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
-        """Save ``assignment``, the table of which worker process does which work, on the server. ``opening`` is
-        the handle for writing it.
-
-        Return True if there are so many workers that each one's row was also saved under its own key.
-        """
-        # With many workers, it is wasteful for each one to download the whole table of work assignments. So also save
-        # each worker's row under its own key.
+        """Write the assignment. In a large group, also write each share as an entry, and return True."""
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
         await cells.put(self._session, opening, assignment.dump(), changes)
         return has_shares
 
     def _warn_of_ownerless(self, before: Assignment, after: Assignment) -> None:
-        """Log a warning if partitions of a shared workload have lost their owner between the
-        assignments ``before`` and ``after``.
-
-        That happens when every process refuses to work on them.
-        """
+        """Warn of partitions that have lost their owner, because every member declines them."""
         lost = [
             str(partition)
             for partition, (old, new) in enumerate(zip(before.places, after.places, strict=True))
@@ -224,7 +177,6 @@ class Assigner(PartitionObserver):
             )
 
     def _is_due(self) -> bool:
-        """Return whether it is time to redistribute the shared workload among the processes."""
         return self._outdated_since < NEVER_S or self._due_at() <= self._session.runtime.now()
 
     def _next(self, why: str) -> Assignment:
@@ -263,18 +215,11 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Redistribute a workload among the running worker processes, and return the new assignment.
-
-    ``turnstile`` identifies the workload. A lock is held during the redistribution, with a TTL of
-    at most ``ttl_s`` seconds.
-    """
+    """Make a new assignment, and return it. ``ttl_s`` bounds the TTL of its lock."""
 
     def reset(known: Assignment) -> Assignment:
-        # A stopped worker process normally keeps its share of the work for `grace_s` seconds, in case it restarts. The
-        # user asked to rebalance now, so do not wait.
+        # A rebalance waits for no absent member, and forgets which partitions were declined.
         here = tuple(worker._replace(grace_s=0.0) for worker in known.workers)
-        # A worker process can decline parts of a workload that it cannot handle. A rebalance starts
-        # afresh, so forget those refusals.
         return replace(known, workers=here, preferences=tuple(one._replace(declined=()) for one in known.preferences))
 
     return await _changed(session, turnstile, ttl_s, reset, "rebalance() was called")
@@ -288,13 +233,7 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change one worker process's settings, such as how large a share of the workload ``turnstile`` it wants. Then
-    redistribute the workload, and return the new assignment.
-
-    ``change`` takes the worker's stored settings and returns the new ones. If none are stored, it is given ``last``.
-
-    ``ttl_s`` is the TTL of the lock that guards the update. ``why`` is a reason to record in the assignment's history.
-    """
+    """Apply ``change`` to a member's stored preference, or to ``last`` if it has none. Return the new assignment."""
 
     def preferring(known: Assignment) -> Assignment:
         return known.preferring(change(known.stored_preference(last.member) or last))

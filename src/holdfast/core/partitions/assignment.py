@@ -1,13 +1,11 @@
-"""Defines `Assignment`, which says which process should own each partition of a workload. This module does no I/O.
+"""The assignment, which says who should own each partition. This module does no I/O.
 
-Each process gets a number of partitions in proportion to its weight, rounded up or down. Each new assignment is derived
-from the previous one, and moves as few partitions as possible. A partition keeps its owner unless that process is gone
-or has more than its share. Processes may also report how much work each partition causes. That work is then divided
-instead of the number of partitions.
+Each member gets partitions in proportion to its weight, rounded up or down. A new assignment is derived from the last,
+and moves as few as possible: a partition keeps its owner unless that is gone or has more than its share. If loads are
+reported, they are divided instead of the number of partitions.
 
-This design has to store the assignment on the server. Hashing would need no stored state, but gives unequal shares:
-with 100 partitions per process, they differ by about 10 %. Evening them out would move partitions between processes
-that have neither joined nor left.
+Hashing would need no stored state, but with 100 partitions per member its shares differ by about 10 %. Evening them out
+would move partitions between members that have neither joined nor left.
 """
 
 from __future__ import annotations
@@ -30,13 +28,10 @@ from .worker import NOBODY, Preference, Worker
 LAYOUT = 1
 
 BYTES_PER_PARTITION = 8
-"""How many bytes one partition takes up in the stored assignment.
-
-Its owner takes 2 bytes, and the amount of work that it causes takes 4. Base64 encoding turns those 6 bytes into 8.
-"""
+"""2 bytes for the owner and 4 for the load, in base64."""
 
 UNREPORTED = -1.0
-"""The value stored as a partition's load when no process has reported how much work that partition causes."""
+"""The stored load of a partition for which none was reported."""
 
 
 @dataclass(frozen=True)
@@ -67,15 +62,11 @@ class Assignment:
 
     @staticmethod
     def new(count: int) -> Assignment:
-        """Return the initial state of a workload that is split into ``count`` partitions: no
-        process owns any of them yet.
-        """
+        """Return an assignment of ``count`` partitions without owners."""
         return Assignment((NOBODY,) * count)
 
     def of(self, member_id: str) -> set[int]:
-        """Return the share of the workload that is assigned to the process ``member_id``, as
-        a set of partition numbers.
-        """
+        """Return the partitions that are assigned to ``member_id``."""
         for index, worker in enumerate(self.workers):
             if worker.id == member_id:
                 return {partition for partition, place in enumerate(self.places) if place == index}
@@ -90,22 +81,15 @@ class Assignment:
         return found
 
     def away(self) -> list[Worker]:
-        """Return the workers that have left but may come back, for example after a restart. Their share of the workload
-        is reserved for them meanwhile.
-        """
+        """Return the workers that have left but may come back, as after a restart. Their partitions stay reserved."""
         return [worker for worker in self.workers if not worker.id]
 
     def fits(self, present: Sequence[Worker]) -> bool:
-        """Return whether this mapping of work to worker processes is still up to date.
-
-        It is up to date if it was made for exactly the workers in ``present``.
-        """
+        """Return whether this assignment was made for exactly the workers in ``present``."""
         return {worker for worker in self.workers if worker.id} == set(present)
 
     def moved(self, before: Assignment) -> list[int]:
-        """Compare two assignments of a workload's partitions to processes, ``before`` and this one. Return the
-        partitions that got a new owner.
-        """
+        """Return the partitions that have a new owner since ``before``."""
         names = [worker.name for worker in self.workers]
         former = [worker.name for worker in before.workers]
         return [
@@ -115,23 +99,15 @@ class Assignment:
         ]
 
     def preference(self, member_id: str) -> Preference:
-        """Return the wishes of the process ``member_id``: how large a share of the workload it wants, and
-        which parts it does not want.
-        """
+        """Return the weight and the declined partitions that ``member_id`` has asked for."""
         return self.stored_preference(member_id) or Preference(member_id)
 
     def stored_preference(self, member_id: str) -> Preference | None:
-        """Return the stored preferences (weight and declined partitions) of the process
-        ``member_id``, or None if it has none.
-        """
+        """Return the preference of ``member_id``, or None if it has none."""
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy of this assignment of work, with one worker's ``preference`` replaced. A preference says how
-        large a share the worker wants, and which partitions it refuses.
-
-        No work moves until the next rebalancing.
-        """
+        """Return a copy with one member's preference replaced. No partition moves until the next rebalancing."""
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))
 
@@ -149,31 +125,25 @@ class Assignment:
         return found
 
     def load_of(self, partition: int) -> float | None:
-        """Return how busy one partition of the workload is, as reported by the application, or
-        None if there is no report.
-        """
+        """Return the reported load of a partition, or None if there is no report."""
         return self.loads[partition] if self.loads else None
 
     def with_loads(self, reports: Mapping[int, float | None]) -> Assignment:
-        """Return a copy of this partition assignment with updated load figures. ``reports`` maps partition numbers to
-        their new loads. No partition changes its owner.
-        """
+        """Return a copy with the loads in ``reports``, by partition. No partition moves."""
         loads = list(self.loads or [None] * len(self.places))
         for partition, load in reports.items():
             loads[partition] = load
         return replace(self, loads=tuple(loads) if any(load is not None for load in loads) else ())
 
     def is_uneven(self) -> bool:
-        """Return whether this assignment of partitions to processes is unbalanced, meaning that recomputing it for the
-        same processes would move some partitions.
-        """
+        """Return whether a new assignment for the same workers would move partitions."""
         present = [worker for worker in self.workers if worker.id]
         return bool(self.renewed(present, [worker.name for worker in self.away()]).moved(self))
 
     def renewed(self, present: Sequence[Worker], may_return: Sequence[str] = ()) -> Assignment:
-        """Redistribute the work among the worker processes in ``present``, and return the result as a new `Assignment`.
+        """Return the next assignment, for the workers in ``present``.
 
-        ``may_return`` names workers that have left but may come back. Their share of the work stays reserved for them.
+        The workers named in ``may_return`` have left, and keep their partitions.
         """
         present_names = {worker.name for worker in present}
         waiting = [
@@ -207,9 +177,7 @@ class Assignment:
         return replace(self, history=tuple(history[-changes.KEPT :]))
 
     def dump(self) -> bytes:
-        """Encode this table of which process should own each partition of a workload as JSON,
-        for storing on the server.
-        """
+        """Encode the assignment as JSON."""
         fields: dict[str, object] = {
             "layout": LAYOUT,
             "epoch": self.epoch,
@@ -226,10 +194,7 @@ class Assignment:
     @staticmethod
     @functools.lru_cache(maxsize=8)
     def load(data: bytes) -> Assignment:
-        """Decode an `Assignment`, the table of how a workload is divided among processes, from its stored JSON.
-
-        Raises `Misuse` if an incompatible version of holdfast stored it.
-        """
+        """Decode an assignment. Raises `Misuse` if an incompatible release stored it."""
         fields = json.loads(data)
         if fields["layout"] != LAYOUT:
             raise other_layout("the stored assignment of partitions", fields["layout"], LAYOUT)
@@ -238,8 +203,7 @@ class Assignment:
             Preference(member, weight, tuple(declined)) for member, weight, declined in fields.get("preferences", ())
         )
         history = tuple(changes.load(fields["history"]))
-        # The loads, measurements such as records per second, are stored as 32-bit floats. Round them to six digits, so
-        # that 0.1 is not read back as 0.10000000149.
+        # Loads are 32-bit floats. Round them, so that 0.1 is not read back as 0.10000000149.
         loads = tuple(
             None if one == UNREPORTED else float(f"{one:.6g}") for one in _unpacked("f", fields.get("loads", ""))
         )

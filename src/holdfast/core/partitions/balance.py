@@ -1,10 +1,8 @@
-"""Divides partitions among processes according to how much work each partition causes, and tries to move only a few.
+"""Divides partitions by their loads, with few moves. This module does no I/O.
 
-A process's *level* is the total load of its partitions divided by its weight. A partition moves from A to B only if B's
-level after the move is below A's level before it. So no move raises the highest level, and the algorithm terminates.
-
-Two partitions are never swapped. A swap costs two moves, but shifts only the difference between their
-loads. This module does no I/O.
+A worker's *level* is its total load divided by its weight. A partition moves from A to B only if B's level after the
+move is below A's before it. So no move raises the highest level, and the algorithm terminates. Partitions are never
+swapped: that costs two moves, and shifts only the difference of their loads.
 """
 
 from __future__ import annotations
@@ -16,25 +14,19 @@ from .division import Refusals
 from .worker import NOBODY, Worker
 
 UNEVEN, EVEN = 1.25, 1.05
-"""The thresholds at which load balancing starts (``UNEVEN``) and stops (``EVEN``) moving partitions between workers.
+"""The ratios of A's level before a move to B's after it at which balancing starts and stops.
 
-Suppose that a partition could move from worker A to worker B. Divide A's load before the move by B's load after it.
-That ratio is compared with the thresholds. Loads are measured relative to each worker's weight.
-
-The gap between the thresholds keeps small swings in load from moving partitions back and forth.
+The gap keeps small swings in load from moving partitions back and forth.
 """
 
 NEARLY_ALONE = 1.1
-"""The threshold for deciding that one partition causes nearly all of a worker's load.
+"""If a worker's load is at most this many times that of its heaviest partition, the lighter ones start no balancing.
 
-That is so if the worker's total load is at most this many times the load of its heaviest partition. Moving its lighter
-partitions to other workers would hardly help, so they do not trigger a rebalancing.
+Moving them would hardly help.
 """
 
 IDLE = 0.05
-"""The minimum load that the load balancer assumes for a partition, as a fraction of the average load. Without a
-minimum, all idle partitions could end up on one worker.
-"""
+"""The least load of a partition, as a fraction of the average. Without it, all idle ones could go to one worker."""
 
 
 def balance(
@@ -44,17 +36,11 @@ def balance(
     refusals: Refusals,
     loads: Sequence[float | None],
 ) -> list[int]:
-    """Spread the partitions of a workload over ``workers``, so that each worker's load roughly matches its
-    weight. Try to move only a few.
+    """Return each partition's new owner, as an index into ``workers``, so that loads roughly match weights.
 
-    Return each partition's new owner, as an index into ``workers``.
-
-    - ``current``: each partition's present owner.
-    - ``former_zones``: each partition's last availability zone, which is preferred.
-    - ``refusals``: for each partition, the workers that must not get it.
-    - ``loads``: how much work each partition causes, or None if unknown. At least one must be above 0.
+    ``current`` has the present owners, and ``former_zones`` the zones to prefer. At least one of ``loads`` must be
+    above 0; None means unknown. A worker that is away keeps its partitions, but gets no new ones.
     """
-    # A worker that is away, for example to restart, has an empty `id`. It keeps its partitions, but gets no new ones.
     sizes = counted(loads)
     places = [NOBODY if place in refusals.get(at, ()) else place for at, place in enumerate(current)]
     fleet = _Fleet(places, sizes, workers, refusals)
@@ -66,21 +52,14 @@ def balance(
 
 
 def counted(loads: Sequence[float | None]) -> list[float]:
-    """Return the load that the balancer should assume for each partition of a workload.
-
-    ``loads`` has the application's measurements, such as records per second. A missing one (None) is replaced by the
-    average. Even an idle partition is given a small fraction of the average.
-    """
+    """Return the loads to assume: the average for an unknown one, and at least `IDLE` of the average."""
     reported = [load for load in loads if load is not None]
     average = sum(reported) / len(reported)
     return [average if load is None else max(load, IDLE * average) for load in loads]
 
 
 class _Fleet:
-    """A set of live workers, with methods that even out their load by moving partitions of a workload between them.
-
-    The constructor's argument ``places`` lists the owner of each partition. Each move updates that list in place.
-    """
+    """The present workers with their levels. Each move updates the list ``places`` in place."""
 
     def __init__(
         self, places: list[int], sizes: Sequence[float], workers: Sequence[Worker], refusals: Refusals
@@ -89,22 +68,16 @@ class _Fleet:
         self._zones = [worker.zone for worker in workers]
         self._weights = {number: worker.weight for number, worker in enumerate(workers) if worker.id}
         self._most_weight = max(self._weights.values(), default=1)
-        # Maps each worker to its share of the workload: a list of (amount of work, partition
-        # number) pairs, smallest first.
+        # (load, partition) for each worker, smallest first.
         self._owned: dict[int, list[tuple[float, int]]] = {number: [] for number in self._weights}
         for size, partition in sorted(zip(sizes, range(len(sizes)), strict=True)):
             if places[partition] in self._owned:
                 self._owned[places[partition]].append((size, partition))
-        # `_levels` says how busy each worker is: its total amount of work, divided by its relative capacity (weight).
         self._levels = {n: sum(size for size, _ in owned) / self._weights[n] for n, owned in self._owned.items()}
         self._ranking = sorted((level, number) for number, level in self._levels.items())
 
     def place(self, partitions: Sequence[int], former_zones: Sequence[str]) -> None:
-        """Give each of ``partitions``, the pieces of a workload that have no owner, to the least busy worker.
-
-        ``former_zones`` gives each piece's previous availability zone. A worker in that zone is preferred, as long as
-        it stays close to the average load.
-        """
+        """Give each partition to the least busy worker, or to one in its former zone that stays near the average."""
         if not self._weights:
             return
         total = sum(level * self._weights[number] for level, number in self._ranking)
@@ -124,16 +97,11 @@ class _Fleet:
                 self._move(partition, heir)
 
     def is_uneven(self) -> bool:
-        """Return whether some worker is so much busier than another that it should pass on part of its work."""
         return any(self._best_move(giver, UNEVEN) for giver in self._weights)
 
     def even_out(self) -> None:
-        """Move partitions from busy workers to less busy ones, until no move would make the
-        load noticeably more even.
-        """
         has_moved = True
-        # Each pass moves work from busy workers to less busy ones. A move changes both workers' loads, which can allow
-        # further moves. So repeat until a pass moves nothing.
+        # A move can allow further moves.
         while has_moved:
             has_moved = False
             done: set[int] = set()
@@ -146,22 +114,16 @@ class _Fleet:
                     done.add(giver)
 
     def _best_move(self, giver: int, margin: float) -> tuple[int, int] | None:
-        """Choose a partition of the workload to move from the worker ``giver`` to a less busy worker.
-
-        Return ``(partition, receiving worker)``, or None if no move helps enough. ``margin`` sets what is enough. For
-        example, with 2 the receiver must end up less than half as busy as ``giver`` is now.
-        """
+        """Return (partition, taker), or None if no move leaves the taker's level below the giver's by ``margin``."""
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin
         if owned and owned[-1][0] / weight * min(margin, NEARLY_ALONE) >= level:
-            # One partition causes nearly all of this worker's load. Moving the others would hardly help,
-            # so consider only that one.
             owned = owned[-1:]
         for taker_level, taker in self._ranking:
             if not owned or owned[0][0] >= (limit - taker_level) * self._most_weight:
                 break
             room = (limit - taker_level) * self._weights[taker]
-            # `ideal` is how much work would have to move from `giver` to `taker` to leave the two workers equally busy.
+            # Moving this much would leave the two equally busy.
             ideal = (level - taker_level) / (1 / weight + 1 / self._weights[taker])
             middle, end = bisect_left(owned, (min(ideal, room),)), bisect_left(owned, (room,))
             options: list[tuple[float, int]] = []

@@ -1,8 +1,7 @@
-"""Tells the application when its process gains or loses a partition of a shared workload, by
-callbacks or as a stream of events.
+"""Tells the application of gained and lost partitions, by callbacks or as a stream of events.
 
-A partition goes to its next owner only after the application has finished with it. With callbacks, that is when
-``on_revoked`` returns. With a stream, it is when the application asks for the next event.
+A partition goes to its next owner only after the application has finished with it: when ``on_revoked`` returns, or when
+it asks for the next event.
 """
 
 from __future__ import annotations
@@ -29,9 +28,7 @@ MAX_RUNNING = 64
 """How many callbacks of one member run at the same time, each in a thread or task of its own."""
 
 SLOW_S = 1.0
-"""After this many seconds, a running callback stops counting towards the limit on concurrent callbacks (`MAX_RUNNING`).
-Otherwise callbacks that never return would block all others.
-"""
+"""After this long, a callback no longer counts towards `MAX_RUNNING`, or those that hang would block all others."""
 
 
 class PartitionEvent(NamedTuple, Generic[L]):
@@ -48,26 +45,17 @@ class PartitionEvent(NamedTuple, Generic[L]):
 
 @dataclass(slots=True, eq=False)
 class HeldPartition(Generic[L]):
-    """A partition of shared work that this process owns, with its lease. ``phase`` says whether the process is taking
-    it over, working on it, or giving it up.
-    """
+    """An owned partition. It is "assigning" while the application is told to start, and "leaving" once told to stop."""
 
     partition: int
     claim_state: ClaimState
     lease: L
-    # `phase` is "assigning" while the application is being told to start on this partition of the workload.
-    # It then becomes "owned", and finally "leaving" when the application is told to stop.
     phase: Literal["assigning", "owned", "leaving"] = "owned"
-    # The deadline for giving up this partition of the workload. It then goes to its next owner, even if the
-    # application is still working on it.
+    # When it goes to its next owner, even if the application is still working on it.
     release_by: float = NEVER_S
 
 
 class PartitionCallbacks(Generic[L]):
-    """Tells the application when its process gains or loses a partition of a shared workload. The application gets
-    either callbacks or a stream of events.
-    """
-
     def __init__(
         self,
         runtime: Runtime,
@@ -82,8 +70,7 @@ class PartitionCallbacks(Generic[L]):
         self._on_revoked = on_revoked
         self._wake = wake
         self._waiting: deque[HeldPartition[L]] = deque()
-        # The start time of each running `on_assigned` or `on_revoked` callback. At most `MAX_RUNNING` may run at once,
-        # not counting those that have already run for `SLOW_S` seconds.
+        # When each callback that counts towards `MAX_RUNNING` began.
         self._running: dict[HeldPartition[L], float] = {}
         self._finished: deque[HeldPartition[L]] = deque()
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
@@ -94,11 +81,7 @@ class PartitionCallbacks(Generic[L]):
         self._closed = False
 
     def notify(self, held: HeldPartition[L]) -> None:
-        """Tell the application to start or stop working on a partition of the shared workload.
-
-        ``held`` describes the partition, and ``held.phase`` says whether to start or stop. The application gets either
-        a callback or an event, depending on how it subscribed.
-        """
+        """Tell the application to start or stop, according to ``held.phase``."""
         if self._stream is not None:
             kind: Literal["ASSIGNED", "REVOKED"] = "REVOKED" if held.phase == "leaving" else "ASSIGNED"
             self._stream.append((held, PartitionEvent(kind, held.partition, held.lease)))
@@ -110,14 +93,8 @@ class PartitionCallbacks(Generic[L]):
             self._start_callbacks()
 
     def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions whose gain or loss the application has finished handling. Each gain or
-        loss is returned only once.
-
-        The application is told of these changes by callback, or by iterating over `events`. It has finished when the
-        callback returns, or when it asks for the next event.
-        """
-        # The application is shutting down from inside its own `for` loop over `events()`, so it cannot read any more
-        # events. Mark them all as handled, or the shutdown would wait for ever.
+        """Return the partitions whose gain or loss the application has finished handling, each once."""
+        # The application is leaving from inside its loop over `events()`, so it cannot read any more of them.
         if self._reader_left and self._stream is not None:
             while self._stream:
                 self._finished.append(self._stream.popleft()[0])
@@ -134,8 +111,7 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # Callbacks wait when too many are running. A callback stops counting as running after `SLOW_S`
-        # seconds, so check again then.
+        # A waiting callback can start once the oldest running one counts as slow.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -144,15 +120,11 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # Shutdown normally waits for the application's loop over `events()` to read the remaining events. If that very
-        # loop is calling us, the wait would deadlock. Record whether it is, so that shutdown can skip the wait.
+        # Leaving waits for the loop over `events()`, which would deadlock if that loop is the caller.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:
-        """End the stream of "partition assigned" and "partition revoked" events that the application iterates over.
-
-        Call this once the process has left the group that shares the partitions.
-        """
+        """End the stream of events, once the member has left."""
         self._closed = True
         self._stream_mailbox.post(Signal(model.NUDGE))
 
@@ -184,14 +156,8 @@ class PartitionCallbacks(Generic[L]):
             self._finished.append(held)
             self._wake()
 
-    # The following methods serve users who iterate over `events()` instead of passing callbacks.
-
     def start_stream(self) -> bool:
-        """Start to queue an event whenever this process gains or loses a partition of the shared workload.
-
-        Return True the first time, and False after that. An application must choose between events and callbacks, so
-        this raises `Misuse` if it has registered callbacks.
-        """
+        """Start the stream, and return whether it is new. Raises `Misuse` if there are callbacks."""
         if self._on_assigned is not None or self._on_revoked is not None:
             raise Misuse("join(on_assigned=…, on_revoked=…) and events() cannot be used together; choose one of them")
         began = self._stream is None
@@ -200,11 +166,7 @@ class PartitionCallbacks(Generic[L]):
         return began
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Wait until this process gains or loses a partition of the shared workload, and return that event.
-
-        Return None if the event stream is closed, or if the deadline ``until`` passes. Calling this method marks the
-        previous event as handled.
-        """
+        """Mark the last event as handled, and return the next; None if the stream is closed or ``until`` passes."""
         assert self._stream is not None
         self._reader = self._runtime.local_values()
         if self._current is not None:

@@ -1,10 +1,7 @@
-"""Joining and leaving the group of processes that share the partitions of a workload.
+"""Joining and leaving the group that shares partitions.
 
-Each process has an entry in the group on the server. The entry carries the process's settings,
-such as its name and weight.
-
-The number of partitions is stored as the group's capacity. The server requires all members to agree on the capacity, so
-it rejects a process that uses a different number.
+Each member has a claim, whose payload is its `MemberInfo`. The group's capacity is the number of partitions, so the
+engine refuses a member that uses another number.
 """
 
 from __future__ import annotations
@@ -31,17 +28,11 @@ MAX_PARTITIONS = 1 << 16
 MAX_WEIGHT = 1_000_000
 
 SAME_NAME_CHECK_S = 0.1
-"""The minimum number of seconds between checks while a process waits for its name to become free.
-
-A process that joins a group to share partitions must wait if an earlier member still has the same name. In a large
-group, the checks are further apart.
-"""
+"""The shortest pause between checks while a member waits for its name to become free."""
 
 
 class MemberInfo(NamedTuple):
-    """The settings of a process that shares a workload with other processes. It publishes them
-    to the others when it joins.
-    """
+    """The settings that a member publishes when it joins."""
 
     name: str
     weight: int
@@ -50,16 +41,12 @@ class MemberInfo(NamedTuple):
     payload: bytes
 
     def dump(self) -> bytes:
-        """Encode this process's settings as JSON, to publish them to the other processes that share its workload."""
         return json.dumps([*self[:-1], base64.b64encode(self.payload).decode()]).encode()
 
     @staticmethod
     @functools.lru_cache(maxsize=1024)
     def load(data: bytes) -> MemberInfo:
-        """Decode a worker process's settings, such as its name and zone, from the JSON in ``data``.
-
-        Raises `HoldfastError` if the format is not recognized.
-        """
+        """Decode the settings. Raises `HoldfastError` if the format is unknown."""
         try:
             name, weight, zone, grace_s, payload = json.loads(data)
             return MemberInfo(name, weight, zone, grace_s, base64.b64decode(payload))
@@ -87,10 +74,9 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the queue that worker processes join on the server in order to share the workload ``name``.
+    """Return the turnstile of the members that share ``count`` partitions.
 
-    ``count`` is the number of partitions that the workload is split into. Raises `Misuse` for invalid arguments, and
-    `Unsupported` if the engine does not support partitions.
+    Raises `Misuse` for invalid arguments, and `Unsupported` if the engine has no partitions.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
@@ -100,26 +86,18 @@ def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) 
     if not isinstance(count, int) or not 1 <= count <= MAX_PARTITIONS:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"count must be a whole number from 1 to {MAX_PARTITIONS}, not {shown(count)}")
     check_ttl(engine, ttl_s)
-    # Each partition of the workload has a lock whose name ends in the partition's number. Check that even the
-    # longest such name is valid.
+    # Even the longest name of a partition's lock must be valid.
     check_name(partition_turnstile(name, count).address)
     return Turnstile("partitions", check_name(name), count, announces=True)
 
 
 def partition_turnstile(name: str, partition: int) -> Turnstile:
-    """Return the server-side identifier of the lock for one partition of the workload ``name``.
-
-    A workload is split into numbered partitions, so that several processes can share it. A process owns a partition
-    while it holds that partition's lock.
-    """
+    """Return the turnstile whose holder owns the partition."""
     return Turnstile("partition", f"{name}/{partition}", 1)
 
 
 def member_info(name: str | None, weight: int, zone: str, grace_s: float, payload: bytes) -> MemberInfo:
-    """Validate the settings of a process that wants to share a workload with others, and return them as a `MemberInfo`.
-
-    Raises `Misuse` for an invalid value.
-    """
+    """Check a member's settings. Raises `Misuse` for an invalid one."""
     check_payload(payload)
     if name is not None:
         check_name(name, "member's name")
@@ -137,26 +115,17 @@ def member_info(name: str | None, weight: int, zone: str, grace_s: float, payloa
 
 
 def check_weight(weight: int) -> None:
-    """Raise `Misuse` unless ``weight`` is a whole number from 1 to `MAX_WEIGHT`.
-
-    When processes share a workload, each gets a share in proportion to its weight.
-    """
     if not isinstance(weight, int) or not 1 <= weight <= MAX_WEIGHT:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"weight must be a whole number from 1 to {MAX_WEIGHT}, not {shown(weight)}")
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # List only the active workers. In a worker's entry on the server, the field `weight` is reused as a flag: 0 means
-    # active, and 1 means shutting down.
+    # A claim of weight 1 belongs to a member that is leaving.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
 def participants(snapshot: Snapshot) -> list[Participant]:
-    """Return the processes that share a workload, in the order in which they joined.
-
-    ``snapshot`` is their member list, as read from the server. Each process is listed with the settings that it joined
-    with, even if it has changed its ``weight`` since.
-    """
+    """Return the members in the order in which they joined, each with the weight that it joined with."""
     return [
         Participant(claim.id, claim.owner, info.payload, claim.token, info.name or claim.id, info.weight, info.zone)
         for claim, info in members_of(snapshot)
@@ -164,9 +133,7 @@ def participants(snapshot: Snapshot) -> list[Participant]:
 
 
 class Membership:
-    """This process's membership in a group of processes that divide a workload among themselves."""
-
-    # If the membership is lost, for example because its lease expired, the process can join again.
+    """This process's claim in the group. If it is lost, the process can join again."""
 
     def __init__(
         self, session: Session, turnstile: Turnstile, ttl_s: float, info: MemberInfo, mailbox: Mailbox
@@ -180,31 +147,21 @@ class Membership:
 
     @property
     def id(self) -> str:
-        """This process's id among the processes that share a workload, or an empty string
-        while it is not one of them.
-        """
+        """The member's id; empty before it has joined."""
         return "" if self._claim_state is None else self._claim_state.claim.id
 
     @property
     def worker(self) -> str:
-        """The name under which this process gets its share of a workload.
-
-        This is the name that the user gave the process, or else its automatically generated id.
-        """
+        """The name in the assignment: the one that the user gave, or else the id."""
         return self._info.name or self.id
 
     @property
     def is_lost(self) -> bool:
-        """Whether this process is currently outside the group of processes that share the workload. Either it has not
-        joined yet, or its membership has ended.
-        """
+        """Whether the member has not joined yet, or its claim has ended."""
         return self._claim_state is None or bool(self._claim_state.ended)
 
     async def join(self) -> None:
-        """Join the group of processes that divide the partitions among themselves.
-
-        Raises `Misuse` if the other processes were configured with a different number of partitions.
-        """
+        """Join the group. Raises `Misuse` if its members use another number of partitions."""
         session, self._claim_state = self._session, None
         claim_state = session.new_claim_state(
             self._turnstile, 0, self._ttl_s, payload=self._info.dump(), mailbox=self._mailbox
@@ -217,9 +174,10 @@ class Membership:
         self._claim_state = claim_state
 
     async def check_name_is_free(self) -> None:
-        """Raise `Misuse` if another live process has already joined the group under the same name as this one."""
-        # A process that crashed keeps its name until its lease expires. So if the name is taken, wait for that lease to
-        # expire before raising the error.
+        """Raise `Misuse` if an earlier member has the same name and outlives its current lease.
+
+        A member that crashed keeps its name until its lease expires, so this waits for that.
+        """
         assert self._claim_state is not None
         session, name = self._session, self._info.name
         wait_until = 0.0
@@ -237,21 +195,18 @@ class Membership:
                     f"member named {name!r}: the process {former[0].owner} joined under that name "
                     f"{former[0].age_s:.0f} s ago; give each member a name of its own"
                 )
-            # Each round of this loop fetches the whole member list, so pause longer in a large group.
             pause_s = max(SAME_NAME_CHECK_S, SAME_NAME_CHECK_S / 10 * len(snapshot.claims))
             await session.runtime.sleep(min(pause_s, former[0].remaining_s + 0.01, wait_until - now + 0.01))
 
     async def undo(self) -> None:
-        """Withdraw this process's request to join the group, after the attempt to join has failed."""
+        """Withdraw the claim after a failed attempt to join."""
         if self._claim_state is not None:
             await self._session.undo(self._claim_state)
 
     async def retire(self) -> None:
-        """Announce that this process is leaving the group that shares a workload, so that its partitions are
-        reassigned to other processes.
-        """
-        # Stay registered, marked as leaving, until our work has stopped. Otherwise a new worker could join with a
-        # different partition count, and its work would overlap ours.
+        """Announce that this member is leaving, so that its partitions are reassigned."""
+        # Keep a claim until the work has stopped. Otherwise a member with another number of partitions could join, and
+        # its work would overlap ours.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")
@@ -269,15 +224,12 @@ class Membership:
             )
 
     async def leave(self) -> None:
-        """Leave the group of processes that share a workload, by releasing this process's membership lease."""
         if self._claim_state is not None:
             await self._session.release(self._claim_state)
 
 
 def check_count(turnstile: Turnstile, snapshot: Snapshot) -> None:
-    """Raise `Misuse` if the processes that share a workload disagree with this process on how many
-    partitions it is split into.
-    """
+    """Raise `Misuse` if the members in ``snapshot`` use another number of partitions."""
     if snapshot.capacity in (0, turnstile.capacity):
         return
     names = [f"{info.name} ({claim.owner})" if info.name else claim.owner for claim, info in members_of(snapshot)]

@@ -1,8 +1,4 @@
-"""Lets a process influence which partitions of a shared workload it gets.
-
-A process can set its weight, which is the relative size of its share. It can also decline particular partitions. Both
-preferences are stored on the server, in the same record as the partitions' owners.
-"""
+"""A member's preference: its weight, and the partitions that it declines. Both are stored in the assignment."""
 
 from __future__ import annotations
 
@@ -16,17 +12,11 @@ from .membership import Membership, check_weight
 from .worker import Preference
 
 RELEASED_S = 60.0
-"""After the application releases a partition's lease, that partition is not assigned to the same
-process for this many seconds.
-"""
+"""How long a partition is declined after the application has released its lease."""
 
 
 class PreferenceWriter:
-    """Tells the server how much of a shared workload this process wants, and which parts it refuses.
-
-    These preferences are lost when the process drops out of its group, for example because its lease expired. This
-    object writes them again after it rejoins.
-    """
+    """Stores one member's preference, and restores it after the member has dropped out and joined again."""
 
     def __init__(
         self, session: Session, turnstile: Turnstile, ttl_s: float, membership: Membership, assigner: Assigner
@@ -36,29 +26,18 @@ class PreferenceWriter:
         self._ttl_s = ttl_s
         self._membership = membership
         self._assigner = assigner
-        # The application can refuse to work on a partition of the shared workload for a while. This maps each refused
-        # partition to the time at which the refusal ends.
+        # When each declined partition is accepted again.
         self._accept_at: dict[int, float] = {}
-        # A worker can ask the server not to give it certain partitions of a job. This set holds the partition numbers
-        # for which such a request is in flight.
+        # The partitions whose decline is being written.
         self._declining: set[int] = set()
 
     @property
     def due_at(self) -> float:
-        """The time at which this worker's list of declined partitions, or its weight, must next be sent to the server.
-
-        For example, a partition declined for a minute comes off the list when the minute ends. The value is 0, meaning
-        at once, if the server has lost these settings.
-        """
+        """When the preference must next be written: when a decline ends, or at once if it was lost."""
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
-        """Tell the server not to give this process one ``partition`` of the shared workload for
-        the next ``for_s`` seconds.
-
-        If ``for_s`` is None, this lasts until the process leaves its group of workers. ``why`` is a reason
-        to record with the change.
-        """
+        """Decline a partition for ``for_s`` seconds or, if that is None, until this member leaves."""
         if for_s is not None and not 0 < for_s < NEVER_S:
             raise Misuse(
                 "cannot decline the partition: for_s must be above 0 seconds and finite, or None for no time "
@@ -72,60 +51,46 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # This worker refuses the partition only until `accept_at`. A background task may have deleted that deadline
-            # while we awaited `_write`. Put it back, or the refusal would never end.
+            # `accept_due` may have deleted the time during the write, and the decline would then never end.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Decline a ``partition`` of the workload for `RELEASED_S` seconds, unless it is already declined.
-
-        Call this when the application releases the partition. Otherwise this process would get it straight back.
-        """
+        """Decline a partition that the application has released, or this member would get it straight back."""
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
 
     async def change_weight(self, weight: int) -> None:
-        """Change this process's weight, the relative size of its share of a workload that several processes divide."""
         check_weight(weight)
         await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}")
 
     async def restore(self) -> None:
-        """Resend this worker process's preferences, such as how much work it wants, if the server has lost them.
-
-        They are lost when the process's lease expires, or when an older version of holdfast redistributes the work.
-        """
+        """Write the preference again if it was lost: the lease expired, or an older release made the assignment."""
         assigner, member_id = self._assigner, self._membership.id
         has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
         if has_new_id or assigner.preference_is_missing:
             await self._write(
                 lambda preference: preference, "sent its partition preferences again, because the server had lost them"
             )
-            # Mark this worker's settings as saved, without checking that the server kept them. If two workers
-            # have the same name, the server keeps the settings of only one. With a check, the other worker would
-            # resend its settings for ever.
+            # Do not check that it was kept. Of two members with one name only one's is, and the other would write for
+            # ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
     async def accept_due(self) -> None:
-        """Tell the server that this worker is available again for partitions that it had temporarily declined.
-
-        For example, a partition that was declined for 60 seconds is accepted again once 60 seconds have passed.
-        """
+        """Accept the declined partitions whose time is up."""
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
             why = f"accepts partition {', '.join(map(str, due))} again"
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # The `if` checks the deadline a second time, because the application may have extended it
-                    # during the write to the server.
+                    # The `if` checks again, because the application may have extended the time during the write.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:
-        """Change this worker's load-balancing settings on the server: its weight, and the partitions that it declines.
+        """Apply ``change`` to the stored preference.
 
-        ``change`` takes the old settings and returns the new ones. ``what`` is a description to record with the change,
-        for example "declined partition 3".
+        ``what``, such as "declined partition 3", goes into the history.
         """
         member_id, name, assigner = self._membership.id, self._membership.worker, self._assigner
         if not member_id:

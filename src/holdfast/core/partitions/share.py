@@ -1,9 +1,7 @@
-"""Acquires and releases partitions of a shared workload in the background, so that this process owns
-those that are assigned to it.
+"""Acquires and releases partitions in the background, so that a member owns those that are assigned to it.
 
-The stored assignment only says which process should own a partition. Each partition also has an exclusive lock, and
-whoever holds that lock does own it. So two processes never own a partition at the same time, even if their information
-is outdated. A partition has no owner only while it passes from one process to another.
+The assignment only says who should own a partition; the holder of the partition's lock does. So a partition never has
+two owners, even if their assignments are outdated. It has none while it passes from one to the next.
 """
 
 from __future__ import annotations
@@ -30,27 +28,18 @@ log = get_logger("holdfast.partitions")
 L = TypeVar("L", bound=LeaseBase)
 
 ENTER_BATCH = 256
-"""The maximum number of partition locks that a process requests from the server at once. Between batches, it checks
-again which partitions are assigned to it.
-"""
+"""The most partitions that are claimed at once. The assignment is checked again between batches."""
 
 REVOKE_TIMEOUT_S = 30.0
-"""How many seconds the application gets to stop working on a partition that this process must give up.
-
-After that, the partition goes to its next owner anyway. The application can then no longer save its progress
-(checkpoints) for that partition.
-"""
+"""How long the application gets to give up a partition. Then it is handed over anyway, and checkpoints are refused."""
 
 
 class ShareBase(Generic[L]):
-    """The manager of the partitions that one process owns. A partition is a numbered piece of a workload that several
-    processes divide among themselves.
+    """The partitions that one member owns.
 
-    A background loop acquires and releases partitions, so that the process owns those that are assigned to it.
+    Only the loop in `_run` changes them. The callbacks run in other threads or tasks. Unless the lease was lost, the
+    next owner waits until ``on_revoked`` returns or times out.
     """
-
-    # Only the background loop in `_run` changes which parts of the workload this process owns. The application's
-    # callbacks run in separate threads or tasks.
 
     def __init__(
         self,
@@ -58,12 +47,8 @@ class ShareBase(Generic[L]):
         turnstile: Turnstile,
         ttl_s: float,
         info: MemberInfo,
-        # `make_lease` creates the lease object that the application gets with each partition of the workload.
         make_lease: Callable[[int, ClaimState], L],
-        # `on_assigned(partition, lease)` tells the application to start working on a partition of the workload.
         on_assigned: Callable[[int, L], Any] | None,
-        # `on_revoked(partition)` tells the application to stop working on a partition of the workload. Unless the lease
-        # was lost, the next owner has to wait until the call returns or times out.
         on_revoked: Callable[[int], Any] | None,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> None:
@@ -79,14 +64,11 @@ class ShareBase(Generic[L]):
         self._assigner = Assigner(session, turnstile, ttl_s, self._mailbox)
         self._preferences = PreferenceWriter(session, turnstile, ttl_s, self._membership, self._assigner)
         self._loads = LoadReporter(session, turnstile, self._assigner, self._wake)
-        # To own a partition of the workload, a process must hold that partition's lock. These are our pending
-        # requests for such locks, by request id.
+        # The waiting claims on partitions, by id.
         self._entering: dict[str, tuple[int, ClaimState]] = {}
-        # The partitions of the workload that this process owns, by partition number.
         self._held: dict[int, HeldPartition[L]] = {}
         self._callbacks = PartitionCallbacks(session.runtime, turnstile.name, on_assigned, on_revoked, self._wake)
-        # True if the application has just started a loop over `events()`. That loop missed the earlier events, so we
-        # must send it one for each partition that this process already owns.
+        # A loop over `events()` has just begun, and needs an event for each partition that is owned already.
         self._stream_began = False
         self._changes = session.runtime.mailbox()
         self._changed = False
@@ -96,20 +78,16 @@ class ShareBase(Generic[L]):
 
     @property
     def owned(self) -> Mapping[int, L]:
-        """This process's current share of the workload, as a mapping from partition number to lease."""
+        """The leases of the owned partitions, by number."""
         return {held.partition: held.lease for held in list(self._held.values())}
 
     @property
     def member_id(self) -> str:
-        """This process's id in the group of processes that share a workload. It is empty once
-        the process starts to leave.
-        """
+        """The member's id; empty once it starts to leave."""
         return "" if self._stopping else self._membership.id
 
     async def start(self) -> None:
-        """Join a group of processes that share a workload, and start to acquire this
-        process's share in the background.
-        """
+        """Join the group, and start the background loop."""
         await self._membership.join()
         try:
             await self._membership.check_name_is_free()
@@ -120,10 +98,9 @@ class ShareBase(Generic[L]):
             raise
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
-        """Refuse to work on one ``partition`` of the shared workload, so that it goes to another process.
+        """Decline a partition for ``for_s`` seconds or, if that is None, until this member leaves.
 
-        The refusal lasts ``for_s`` seconds. If that is None, it lasts as long as this process takes part in the work.
-        ``why`` is a reason to record with the change.
+        ``why`` is recorded in the assignment's history.
         """
         self._refuse_stopped()
         try:
@@ -132,16 +109,11 @@ class ShareBase(Generic[L]):
             self._wake()
 
     async def change_weight(self, weight: int) -> None:
-        """Change how much of the shared workload this process gets. A process with twice the ``weight`` of
-        another gets twice as much.
-        """
         self._refuse_stopped()
         await self._preferences.change_weight(weight)
 
     def report_load(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
-        """Record ``load``, the application's figure for how busy one partition of the shared workload is. The figure is
-        saved later, in the background.
-        """
+        """Note a partition's load. It is stored later, in the background."""
         self._loads.report(partition, claim_state, load)
 
     def _refuse_stopped(self) -> None:
@@ -152,19 +124,15 @@ class ShareBase(Generic[L]):
             )
 
     async def wait_change(self, until: float) -> bool:
-        """Wait until this process gains or loses a partition of the shared workload, and return True.
-
-        Return False if the deadline ``until`` passes first.
-        """
+        """Wait until a partition is gained or lost. Return False if ``until`` passes first."""
         signal = await self._session.runtime.wait_signal(self._changes, until)
         self._changed = False
         return signal is not None
 
     async def leave(self) -> None:
-        """Leave the group of processes that share the workload, and give up all of this process's partitions.
+        """Give up all partitions and leave the group.
 
-        The application is told about each partition through its ``on_revoked`` callback. This method returns once all
-        those calls have returned.
+        Return once all calls of ``on_revoked`` have returned or timed out.
         """
         if self._session.renewer.closing:  # the client is closed, or this is a forked child, which owns nothing
             return
@@ -178,8 +146,6 @@ class ShareBase(Generic[L]):
 
     def _wake(self) -> None:
         self._mailbox.post(Signal(model.NUDGE))
-
-    # The methods below form the background loop that acquires and releases this process's share of the workload.
 
     async def _run(self) -> None:
         wake_at = self._session.runtime.now()
@@ -212,10 +178,10 @@ class ShareBase(Generic[L]):
             signal = await runtime.wait_signal(self._mailbox, runtime.now())
 
     async def _reconcile(self) -> float:
-        """Bring this worker process in line with its assignment: lock the pieces of work that are assigned to
-        it, and give up the others.
+        """Claim the assigned partitions and give up the others.
+
+        Return when to do so again, unless a signal comes first.
         """
-        # The return value is the time of the next `_reconcile` call. A notification can trigger that call sooner.
         runtime, assigner = self._session.runtime, self._assigner
         if self._stream_began:
             self._stream_began = False
@@ -257,9 +223,6 @@ class ShareBase(Generic[L]):
         write_at = min(self._preferences.due_at, self._loads.due_at)
         return min(assigner.look_at, assigner.act_at(), release_by, write_at, self._callbacks.check_at)
 
-    # A worker process must lock each piece of work (partition) before working on it. The methods
-    # below acquire these locks.
-
     async def _enter(self, partitions: list[int]) -> None:
         if not partitions:
             return
@@ -291,14 +254,12 @@ class ShareBase(Generic[L]):
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
-        # By the time we handle a "lock granted" notification, the lease may already have expired. When in doubt, check
-        # with the server by renewing the lease.
+        # The lease may have expired since the signal was sent. In doubt, renew it.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # The server call failed, so we do not know whether we got the lock. Notifications are delivered only
-                # for lock requests in `claim_states`. If ours is not there, cancel it rather than wait for ever.
+                # Only the claims in `claim_states` get signals. Any other would wait for ever.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -321,13 +282,8 @@ class ShareBase(Generic[L]):
         self._callbacks.notify(held)
         self._report_change()
 
-    # The methods below give up parts of this process's share of the workload.
-
     def _revoke(self, partitions: Sequence[int]) -> None:
-        """Tell the application to stop working on the given ``partitions`` of the shared workload.
-
-        Each is released once the application has finished with it, or after a timeout.
-        """
+        """Tell the application to give up ``partitions``, and start their timeouts."""
         for partition in partitions:
             held = self._held[partition]
             if held.release_by == NEVER_S:
@@ -337,11 +293,7 @@ class ShareBase(Generic[L]):
                 self._callbacks.notify(held)
 
     async def _hand_over(self) -> None:
-        """Pass the partitions of the workload that this process must give up to their next owners, by
-        releasing each partition's lock.
-
-        A lock is released only once the application has finished with the partition, or has run out of time.
-        """
+        """Release the revoked partitions whose application has finished or run out of time."""
         going: list[HeldPartition[L]] = []
         for held in self._callbacks.take_finished():
             if self._held.get(held.partition) is not held:
@@ -408,23 +360,15 @@ class ShareBase(Generic[L]):
             self._changed = True
             self._changes.post(Signal(model.NUDGE))
 
-    # The following methods let the user read gained and lost partitions as a stream of events
-    # instead of through callbacks.
-
     def start_stream(self) -> None:
-        """Start a stream of events that tells the application when this process gains or loses a
-        partition of the shared workload.
-
-        Raises `Misuse` if the application has registered callbacks for that instead.
-        """
+        """Start the stream of events. Raises `Misuse` if there are callbacks."""
         if self._callbacks.start_stream():
             self._stream_began = True
             self._wake()
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Wait until this process is given a partition of the shared workload, or must give one up. Return that event,
-        or None if the deadline ``until`` passes first.
+        """Return the next event, or None if ``until`` passes first.
+
+        The call marks the previous event as handled, so a revoked partition can pass to its next owner.
         """
-        # Asking for the next event means that the application has handled the previous one. If that event said "stop
-        # working on this partition", another process can now take over.
         return await self._callbacks.read(until)

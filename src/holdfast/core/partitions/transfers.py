@@ -46,13 +46,11 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start timing how long worker processes need to take over reassigned work.
+        """Start timing how long the ``moved`` partitions take to reach their new owners.
 
-        ``moved`` lists the reassigned pieces of work, and ``assignment`` names their new owners.
+        `check` stores that time through ``opening``. With ``has_shares``, that write must also update the header of the
+        stored shares.
         """
-        # When the last worker has taken over its work, `check` saves that time on the server. `opening` is the
-        # handle for that write. If `has_shares` is true, the server also keeps per-worker lists of work, and the
-        # write must update their header.
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
