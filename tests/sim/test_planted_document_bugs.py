@@ -13,7 +13,9 @@ from holdfast.engines.document.news import News
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.token_floor import TokenFloor
 from simulator import scheduler
+from simulator.backends import documents
 from simulator.backends.documents import features_of, machines_of
+from simulator.backends.documents_server import Features
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
@@ -121,10 +123,6 @@ def steps_back_and_kills(plan: Plan) -> bool:
     return steps_back(plan) and plan.has("kill") and plan.ttl_s < 1 and any(one.size < -1000 for one in plan.faults)
 
 
-def has_few_long_waits(plan: Plan) -> bool:
-    return (plan.ttl_s, plan.hosts, plan.tasks, plan.permits[0], plan.idle_until) == (60, 2, 2, 2, 0)
-
-
 def idles(plan: Plan) -> bool:
     return plan.idle_until > 100_000 and not features_of(plan).watches
 
@@ -168,7 +166,13 @@ def test_a_bug_planted_in_the_document_engine_is_found(
 
 
 @pytest.mark.slow
-def test_a_waiter_that_is_not_told_to_ask_again_is_found() -> None:
-    plans = filter(has_few_long_waits, (plan_of("rate@documents", seed) for seed in range(1, 5 * SEEDS)))
-    calm = (plan.but(faults=(), rounds=3, think_s=0.0) for plan in plans if features_of(plan).watches)
-    assert_is_found(never_hastens, "agreement", calm)
+def test_a_waiter_that_is_not_told_to_ask_again_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It takes few, long waits on a store that rings nobody, and still shows in only one run of some fifty."""
+    monkeypatch.setattr(documents, "FEATURES", (Features(timing.EXACT, waits=False, watches=True),))
+    calm = plan_of("rate@documents", 1).but(
+        hosts=2, tasks=2, rounds=3, ttl_s=60.0, least_ttl_s=30.0, work_s=60.0, think_s=0.0, idle_until=0.0,
+        patience_s=5.0, base_s=0.001, has_slow_messages=True, tame=True, rates=(1.0049, 1.0049, 1.0), faults=(),
+        constants=(),
+    )  # fmt: skip
+    plans = (calm.but(seed=seed) for seed in range(2000))
+    assert_is_found(never_hastens, "agreement", (plan for plan in plans if plan.permits == (2, 2)))
