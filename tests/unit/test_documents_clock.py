@@ -313,3 +313,14 @@ def test_the_floor_is_added_to_a_store_without_one_and_never_written_over_a_late
             one.clear_away()
     fields = json.loads(store.read(LAYOUT_KEY, 1.0).text)
     assert (fields["layout"], fields.get("floor")) == (layout, token if layout == 1 else None)
+
+
+@pytest.mark.parametrize("clock", [EXACT, ROUGH, ""])
+def test_a_renewal_with_a_longer_ttl_is_kept_for_that_long(clock: str) -> None:
+    store = Fleet(clock)
+    holder, other = store.machine(), store.machine()
+    holder.enter("a")
+    holder.call(*holder.engine.renew([(LOCK, holder.claim("a", 100.0))]))
+    for _ in range(2):
+        assert other.enter("b", nowait=True) is State.BUSY
+        store.let_pass(90)

@@ -168,7 +168,7 @@ class QueueChange:
         if entry is None:
             return ClaimStatus(State.GONE)
         self.claims[claim.id] = entry._replace(
-            claim=entry.claim._replace(inbox=claim.inbox),
+            claim=entry.claim._replace(inbox=claim.inbox, ttl_s=claim.ttl_s),
             ends_at=self._moment.now + claim.ttl_s,
             renewals=entry.renewals + 1,
             renewal=NEW_RENEWAL,
