@@ -141,6 +141,41 @@ def test_people_are_told_who_keeps_others_waiting_though_its_thread_or_task_has_
     api.run(scenario)
 
 
+@pytest.mark.parametrize("sticky", [False, True])
+def test_a_lease_that_an_ended_thread_or_task_has_passed_on_is_reported_only_when_nobody_has_it(
+    api: Api, caplog: pytest.LogCaptureFixture, sticky: bool
+) -> None:
+    async def scenario(hf: Any) -> None:
+        lock, leases = hf.lock("x", sticky=sticky), list[Any]()
+        if api.name == "sync":
+            in_a_thread(lambda: leases.append(lock.acquire()))
+        else:
+            leases += await asyncio.gather(lock.acquire())
+        for warnings in (0, 1):
+            await go(hf.clock.advance(1))
+            gc.collect()
+            assert await go(hf.other().lock("x").try_acquire()) is None
+            await go(hf.clock.advance(60))
+            assert caplog.text.count("others wait for lock:x") == warnings
+            leases.clear()
+
+    api.run(scenario)
+
+
+def test_a_generator_that_has_outlived_its_thread_is_not_reported(caplog: pytest.LogCaptureFixture) -> None:
+    def steps() -> Generator[None]:
+        with hf.lock("x"):
+            yield
+
+    with testing.client() as hf:
+        running = steps()
+        in_a_thread(running.__next__)
+        assert hf.other().lock("x").try_acquire() is None
+        hf.clock.advance(60)
+        running.close()
+    assert not caplog.text
+
+
 # -- blocks that end elsewhere
 
 

@@ -18,6 +18,7 @@ from apis import Api, go, held
 import holdfast
 from holdfast import AcquireTimeout, Misuse, sync, testing
 from holdfast.core import origins, own_waits, statements
+from holdfast.core.lease_holder import LeaseHolder
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
 
@@ -157,6 +158,57 @@ def test_generators_that_share_a_semaphore_and_a_thread_each_release_their_own_p
         assert [lease.is_held for lease in leases] == [True, False, True]
     assert [lease.is_held for lease in leases] == [False, False, True]
     second.close()
+
+
+def test_coroutines_that_share_a_blocking_semaphore_each_release_their_own_permit(hf: sync.Client) -> None:
+    permits = hf.semaphore("x", 2)
+
+    async def request(steps: int) -> None:
+        with permits as lease:
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            lease.ensure_held()
+
+    async def main() -> None:
+        await asyncio.gather(request(1), request(2))
+
+    asyncio.run(main())
+    assert not hf.session.claim_states
+
+
+def test_a_block_and_its_generator_that_end_at_once_in_two_threads_release_the_lock(
+    hf: sync.Client, pool: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock = hf.lock("x", reentrant=True)
+
+    def overtaken(*args: Any) -> Any:
+        monkeypatch.undo()
+        pool.submit(running.close).result()
+        return LeaseHolder.take_out(*args)
+
+    with lock as lease:
+        running = in_block(lock)
+        next(running)
+        monkeypatch.setattr(LeaseHolder, "take_out", overtaken)
+    assert lease.state == "RELEASED"
+
+
+def test_an_acquire_in_a_resumed_generator_outlasts_the_generators_block(
+    hf: sync.Client, pool: ThreadPoolExecutor
+) -> None:
+    lock = hf.lock("x", reentrant=True)
+
+    def steps() -> Generator[Any]:
+        with lock as lease:
+            yield lease
+            lock.acquire()
+        yield lease.state
+        lock.release()
+
+    running = steps()
+    lease = next(running)
+    assert pool.submit(list, running).result() == ["HELD"]
+    assert lease.state == "RELEASED"
 
 
 def test_a_discarded_generator_releases_its_lock(hf: sync.Client, pool: ThreadPoolExecutor) -> None:

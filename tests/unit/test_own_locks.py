@@ -54,8 +54,9 @@ def test_an_acquire_that_would_wait_for_its_own_thread_or_task_says_so_at_once(
             with pytest.raises(Misuse, match=way_out):
                 async with held(inner(hf, timeout_s=5)):
                     pass
-            with pytest.raises(Misuse, match=way_out):
-                await go(inner(hf).acquire(timeout_s=5))
+            for error in (Misuse, AcquireTimeout):
+                with pytest.raises(error, match=way_out):
+                    await go(inner(hf).acquire(timeout_s=5))
             with pytest.raises(AcquireTimeout):
                 await go(inner(hf).acquire(timeout_s=0))
             assert await go(inner(hf).try_acquire()) is None

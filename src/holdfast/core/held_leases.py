@@ -208,7 +208,7 @@ class HeldLeases:
             found = self._ending(own, key, block)
             holder = own if found is None else found.holder
         others = [one for one in tuple(self._in_generators.get(key, ())) if one.origin is not None]
-        return holder.take_out(key, block, found, others)
+        return holder.take_out(key, block, found, [*others, *own.held.get(key, ())])
 
     def _to_release(self, own: LeaseHolder, key: str) -> tuple[LeaseHolder, Acquisition | None]:
         """Return the acquisition that a call of ``release()`` undoes, if it is not the holder's newest."""
@@ -230,6 +230,10 @@ class HeldLeases:
                     best = distance, one
             if best is not None:
                 return best[1]
+        for one in reversed(own.held.get(key, ())):
+            # The blocks of a thread's coroutines end in any order.
+            if one.block is block and (one.origin is None or not one.origin.places or one.origin.encloses_caller()):
+                return one
         return own.top(key, block) or next(filter(None, (one.top(key, block) for one in list(self._everyone))), None)
 
     def not_released_by(self, key: str, block: object) -> Any:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 import weakref
+from collections import Counter
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -109,22 +111,23 @@ class LeaseHolder:
         everyone.add(self)
 
     def leave(self) -> None:
-        """Record that the thread or task that this object tracks has ended. Any locks that it
-        still holds count as abandoned.
-        """
+        """Record that the thread or task has ended, and watch the leases that it has left behind."""
         self.is_gone = True
         if not self.held:
             self._everyone.discard(self)
             return
-        for acquisition in [acquisition for held in list(self.held.values()) for acquisition in held]:
-            claim_state = getattr(acquisition.lease, "_claim_state", None)
+        records = [one for held in list(self.held.values()) for one in held]
+        known = Counter(id(lease) for one in records for lease in (one.lease, one.entered_with))
+        known.update(id(one.lease.lease) for one in records if hasattr(one.lease, "lease"))  # a pair of locks
+        for one in records:
+            claim_state = getattr(one.lease, "_claim_state", None)
+            if claim_state is None or one.listed_in is not None:  # a generator may go on elsewhere
+                continue
+            watch = AbandonedLeaseWatch(one.lease, known[id(one.lease)])
             if type(claim_state) is ClaimState:
-                claim_state.observer = AbandonedLeaseWatch()
-            elif claim_state is not None:
-                # A thread or task has ended without releasing this lock, so warn if other clients wait for
-                # it. The lock has `sticky=True`, so one lease serves many acquisitions. Watch only the
-                # acquisition that was never released.
-                claim_state.abandoned_watch = AbandonedLeaseWatch()
+                claim_state.observer = watch
+            else:  # one use of a sticky lock, whose claim has an observer already
+                claim_state.abandoned_watch = watch
 
     def add(self, key: str, new: Acquisition) -> None:
         """Record that the running thread or task has acquired a lock."""
@@ -168,7 +171,8 @@ class LeaseHolder:
             if found is None or ending is None:
                 raise KeyError(key)
             lease = found.lease
-            is_last = all(one is found or one.lease is not lease for one in (*self.held[key], *others))
+            sharing = [*self.held[key], *(one for one in others if one.is_open)]
+            is_last = all(one is found or one.lease is not lease for one in sharing)
             ending.owed = lease if is_last else None
             if block is None and found.block is not None:
                 found.lease = None
@@ -199,34 +203,33 @@ class LeaseHolder:
 
 
 class AbandonedLeaseWatch:
-    """An observer that logs a warning when other clients wait for an abandoned lock.
+    """An observer that logs a warning when other clients have waited for an abandoned lease for a whole TTL.
 
-    A lock is abandoned if the thread or task that holds it has ended without releasing it. The warning comes once
-    the other clients have waited for the length of the lock's TTL.
+    A lease is abandoned if its thread or task has ended, and only ``known`` references to it exist: holdfast's own.
     """
 
-    __slots__ = ("_wanted_at",)
+    __slots__ = ("_known", "_lease", "_wanted_at")
 
-    def __init__(self) -> None:
+    def __init__(self, lease: object, known: int) -> None:
+        self._lease, self._known = weakref.ref(lease), known
         self._wanted_at = 0.0
 
     def on_wanted(self, claim_state: ClaimState) -> None:
-        """Log a warning if other clients have waited for the lock for a long time."""
+        if sys.getrefcount(self._lease()) - 1 > self._known:
+            return
         if not self._wanted_at:
             self._wanted_at = claim_state.deadline
         elif claim_state.deadline >= self._wanted_at + claim_state.claim.ttl_s:
             self._wanted_at = NEVER_S
             log.warning(
-                "others wait for %s, but the thread or task that holds it has ended without releasing it: "
-                "call the lock's release() from another thread or task of this process",
+                "others wait for %s, but the thread or task that acquired it has ended, and nobody has its lease: "
+                "when the work is done, call the lock's release() from any thread or task of this process",
                 claim_state.turnstile.address,
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether the client may automatically release a lock whose thread has exited. The answer is always no,
-        because another thread may still be using the lock.
-        """
+        """Return False, since other code may still rely on the lock."""
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Do nothing. This callback runs when a lock's lease ends, and there is nothing to clean up."""
+        pass

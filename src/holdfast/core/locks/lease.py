@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal, NoReturn, TypeVar
 
-from ...errors import HoldfastError, LeaseLost, Misuse
+from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
 from ...exits import ThreadCallback
 from ...model import NEVER_S, State
 from ...pickling import OneInProcess
@@ -116,7 +116,12 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
         way_out = "and would wait for itself: release it first; reentrant=True lets the same work acquire it again"
     else:
         return _ReadAgain() if spec.other_side else spec.strategy
-    raise Misuse(f"this thread or task already holds {spec.turnstile.address} {way_out}")
+    error = Misuse if in_block or timeout_s is None else _CertainTimeout
+    raise error(f"this thread or task already holds {spec.turnstile.address} {way_out}")
+
+
+class _CertainTimeout(Misuse, AcquireTimeout):
+    """A wait for oneself in ``acquire(timeout_s)``, whose caller may be prepared only for a timeout."""
 
 
 class _ReadAgain:
