@@ -15,6 +15,7 @@ has_begun = False
 """Whether the clean-up has begun."""
 
 has_ended = False
+"""Whether the clean-up has run to its end."""
 
 _steps: list[Callable[[], object]] = []
 _watches_child = False
@@ -38,7 +39,7 @@ def at_end(step: Callable[[], object], *, last: bool = False) -> None:
 
 
 def clean_up() -> None:
-    """Call the steps of `at_end`."""
+    """Call the steps of `at_end`. Some ends of a process call this twice, so each step must be safe to repeat."""
     global has_begun, has_ended  # noqa: PLW0603
     forks.check()
     has_begun = True

@@ -76,6 +76,18 @@ threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
     assert observer(url).claims("x") == observer(url).claims("y") == ()
 
 
+def test_the_span_of_a_lease_that_is_held_until_the_exit_is_exported(run: Run) -> None:
+    program = """
+from opentelemetry.sdk.trace import TracerProvider, export
+provider = TracerProvider()
+exporter = export.ConsoleSpanExporter(formatter=lambda span: f"{span.name} {span.attributes['holdfast.end']}")
+provider.add_span_processor(export.BatchSpanProcessor(exporter))
+holdfast.connect(url, hooks=[holdfast.hooks.opentelemetry(tracer_provider=provider)]).lock("x").acquire()
+"""
+    done = run(program, "memory://")
+    assert (done.stdout, done.stderr) == ("hold lock released", "")
+
+
 HOLDS_IN_A_THREAD = """
 from holdfast.sync import last_release
 holdfast.connect(url)
@@ -153,6 +165,29 @@ os._exit(0)
     done = run(program, url)
     assert done.stdout == "LOST\n"
     assert "became a daemon by a fork, and does not hold lock:x" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("option", "then", "warnings"),
+    [("master", "", 1), ("master", ".release()", 0), ("py-call-uwsgi-fork-hooks", "", 0)],
+)
+def test_a_uwsgi_worker_is_told_that_a_lease_in_the_master_can_make_workers_hang(
+    run: Run, option: str, then: str, warnings: int
+) -> None:
+    program = f"""
+uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
+uwsgi.opt, uwsgi.worker_id = {{{option!r}: True}}, lambda: 0
+hf = holdfast.connect(url)
+hf.lock("x").acquire(){then}
+for name in ("worker", "its child"):
+    if os.fork():
+        os.wait()
+        break
+    uwsgi.worker_id = lambda: 1
+    hf.lock(name).acquire()
+"""
+    done = run(program, "memory://")
+    assert (done.returncode, done.stderr.count("--lazy-apps")) == (0, warnings)
 
 
 CLOSES_DESCRIPTORS = """

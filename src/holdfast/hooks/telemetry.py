@@ -7,6 +7,7 @@ are updated with each event.
 
 from __future__ import annotations
 
+import atexit
 import threading
 import time
 from collections.abc import Iterator
@@ -42,6 +43,7 @@ class OpenTelemetry:
         self._series: dict[Key, OpenTelemetrySeries] = {}
         self._lock = threading.RLock()
         self._holds: dict[int, Span] = {}  # the span of each held lease, by the lease's id (`Event.life`)
+        self._watches_exit = False
         forks.in_child(self._forget)
         self._tracer = get_tracer("holdfast", __version__, tracer_provider)
         meter = get_meter("holdfast", __version__, meter_provider)
@@ -121,6 +123,7 @@ class OpenTelemetry:
                 hold = self._span("hold", event, now)
                 if hold.is_recording():
                     self._holds[event.life] = hold
+                    self._watch_exit()
         elif kind in ENDS:
             ended = self._holds.pop(event.life, None)
             if ended is not None:
@@ -132,6 +135,19 @@ class OpenTelemetry:
             holding = self._holds.get(event.life)
             if holding is not None:
                 holding.add_event(kind, {"holdfast.why": event.why} if event.why else None)
+
+    def _watch_exit(self) -> None:
+        # The provider exists by now. Its own `atexit` function shuts it down after ours, but before the last release.
+        if not self._watches_exit:
+            self._watches_exit = True
+            atexit.register(self._end_holds)
+
+    def _end_holds(self) -> None:
+        forks.check()
+        for life in list(self._holds):
+            if (span := self._holds.pop(life, None)) is not None:
+                span.set_attribute("holdfast.end", "released")
+                span.end()
 
     def _span(self, what: str, event: Event, start_ns: int) -> Span:
         """Start an OpenTelemetry span for a lease, as a child of the span that is active in the

@@ -6,6 +6,7 @@ import functools
 import os
 import sys
 import weakref
+from typing import Any
 
 from .. import exits, forks
 from ..core.renewal.log_lines import some_of
@@ -24,10 +25,14 @@ _left_behind: list[str] = []
 _holder = (0, 0)
 """The id of the process that held them, and that of its terminal session."""
 
+_in_unsafe_master = False
+"""Whether this process is a uWSGI master that forks its workers without regard for Python's threads."""
+
 
 def add(session: Session) -> None:
     """Note that ``session`` has been opened."""
-    global _holder  # noqa: PLW0603
+    global _holder, _in_unsafe_master  # noqa: PLW0603
+    _in_unsafe_master = _is_unsafe_master()
     _warn_if_daemonized()
     _warn_if_threads_stand_still()
     if not _left_behind:
@@ -40,6 +45,11 @@ def current() -> list[Session]:
     """Return the sessions that this process has opened, and not begun to close."""
     forks.check()
     return [session for session in list(_sessions) if not session.renewer.closing]
+
+
+def _is_unsafe_master() -> bool:
+    uwsgi: Any = sys.modules.get("uwsgi")
+    return hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0 and "py-call-uwsgi-fork-hooks" not in uwsgi.opt
 
 
 def _terminal_session() -> int:
@@ -78,12 +88,20 @@ def _warn_if_threads_stand_still() -> None:
 
 
 def _after_fork() -> None:
+    global _in_unsafe_master  # noqa: PLW0603
     for session in list(_sessions):
         _left_behind.extend(one.turnstile.address for one in session.claim_states.values() if one.admitted)
         _inherited.append(session)
         _sessions.discard(session)
         session.abandon("this process is a fork of the one that held it")
         session.runtime.link.abandon()
+    if _in_unsafe_master and _left_behind:
+        log.warning(
+            "uWSGI's master holds %s, and a worker hangs if it is forked during a renewal: start uWSGI with "
+            "--py-call-uwsgi-fork-hooks or --lazy-apps",
+            some_of(_left_behind),
+        )
+    _in_unsafe_master = False
     _warn_if_daemonized()
 
 
