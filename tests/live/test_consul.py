@@ -39,8 +39,8 @@ def test_a_forked_child_abandons_its_connections_and_does_not_close_them() -> No
     assert connect.return_value.method_calls == [mock.call.abandon()]
 
 
-def test_the_agents_clock_can_be_left_out(consul_url: str) -> None:
-    for query, tells_time in (("", True), ("?clock=no", False)):
+def test_the_agents_clock_is_used_only_on_request(consul_url: str) -> None:
+    for query, tells_time in (("", False), ("?clock=no", False), ("?clock=yes", True)):
         with contextlib.closing(ConsulStore(consul_url + query)) as store:
             assert (store.rough_time(60) is not None) is tells_time
 

@@ -33,7 +33,7 @@ def clock(node: NodeFacts) -> Finding:
         "clock",
         "the store does not tell its time",
         "a machine gets a dead holder's lock only one TTL after its first try, so one that tries once never gets it",
-        "implement time() or rough_time() in the store's class; on Consul, remove ?clock=no",
+        "implement time() or rough_time() in the store's class; on Consul with NTP on all agents, add ?clock=yes",
     )
 
 

@@ -42,8 +42,8 @@ RIGHTS = 'a policy with key_prefix "{}" {{ policy = "write" }}'
 class ConsulStore(DocumentStore):
     """A store that keeps holdfast's locks and values in Consul's key-value store, each as JSON under its own key.
 
-    ``url`` has the form ``consul://:TOKEN@host:8500/folder``. Use ``consuls://`` for TLS, and add ``?clock=no`` if
-    the agents' clocks may differ by 24 s or more.
+    ``url`` has the form ``consul://:TOKEN@host:8500/folder``. Use ``consuls://`` for TLS, and add ``?clock=yes`` if
+    the clocks of all agents agree within 24 s.
     """
 
     name = "consul"
@@ -233,7 +233,7 @@ def _parse(url: str) -> tuple[_ConsulAccess, str, bool]:
     options = parse_options(query, may_be_empty=False)
     if unknown := sorted(set(options) - set(OPTIONS)):
         raise Misuse(f"a consul:// URL has no option {shown(unknown[0])}; known: {', '.join(OPTIONS)}")
-    if (clock := options.pop("clock", "yes")) not in ("yes", "no"):
+    if (clock := options.pop("clock", "no")) not in ("yes", "no"):
         raise Misuse(f"the URL option clock= must be yes or no, not {shown(clock)}")
     if options and scheme == "consul":
         raise Misuse(f"the URL option {next(iter(options))}= is for TLS only: write consuls:// instead of consul://")
