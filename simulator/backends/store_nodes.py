@@ -49,7 +49,7 @@ class StoreNodes(Backend):
 
     name = "store"
     one_connection = True
-    nodes: tuple[int, ...] = (3, 4, 5, 5)
+    nodes: ClassVar[tuple[int, ...]] = (3, 4, 5, 5)
     most_rounds = 2
     ttls_s = (1.0, 3.0, 3.0)
     faults: ClassVar[tuple[str, ...]] = (
