@@ -14,6 +14,7 @@ from holdfast.core.locks import both
 from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.partitions import assignment, loads, preferences
+from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
 from simulator.plan import Plan
@@ -32,6 +33,7 @@ class Bug(NamedTuple):
     function: str
     right: str
     wrong: str
+    seeds: range = SEEDS
 
     def plant(self, patch: pytest.MonkeyPatch) -> None:
         function = getattr(self.owner, self.function)
@@ -84,6 +86,10 @@ BUGS = {
         "lock-uses", "progress", LeaseBase, "_give_up",
         "self._session.renewer.release_unused(self._claim_state)", "self._claim_state.handle = None",
     ),
+    "a second Ctrl-C, in a hook, skips the release": Bug(
+        "lock-uses", "agreement: has ended", ClaimRegistry, "end_and_release",
+        "finally:", "except ZeroDivisionError: pass\n    else:", range(1713, 20_000),
+    ),
     "a hook hears of two ends": Bug(
         "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
     ),
@@ -127,7 +133,7 @@ def test_a_bug_planted_in_a_recipe_is_found(name: str, monkeypatch: pytest.Monke
     bug = BUGS[name]
     with monkeypatch.context() as patch:
         bug.plant(patch)
-        plans = (plan_of(bug.protocol, seed) for seed in SEEDS)
+        plans = (plan_of(bug.protocol, seed) for seed in bug.seeds)
         plan = next((plan for plan in plans if any(one.startswith(bug.violation) for one in violations(plan))), None)
     assert plan is not None
     assert not violations(plan), "without the bug, the same seed is fine"

@@ -364,8 +364,7 @@ class Session(EngineClient):
             if claim_state.is_over(now):
                 self.renewer.end_as_lost(claim_state, "it expired")
                 continue
-            self.renewer.end(claim_state, "released")
-            self.renewer.release_later(claim_state, now + CLEANUP_S)
+            self.renewer.end_and_release(claim_state, now + CLEANUP_S)
             due.append(claim_state)
         requests = [
             self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
@@ -410,9 +409,11 @@ class Session(EngineClient):
 
         The server may have granted or queued the request anyway, so send a release in the background.
         """
-        self._give_up(claim_state)
-        if claim_state.first_sent is not None:
-            self.renewer.release_later(claim_state, self.runtime.now())
+        try:
+            self._give_up(claim_state)
+        finally:
+            if claim_state.first_sent is not None:
+                self.renewer.release_later(claim_state, self.runtime.now())
 
     def _give_up(self, claim_state: ClaimState) -> None:
         self.renewer.remove(claim_state)

@@ -229,5 +229,11 @@ class ClaimRegistry(ABC):
         """Release, in the background, a lease that no thread or task is using."""
         now = self.runtime.now()  # before the claim is removed, so that an interrupt here loses nothing
         if self.remove(claim_state):
-            self.end(claim_state, "released")
-            self.release_later(claim_state, now)
+            self.end_and_release(claim_state, now)
+
+    def end_and_release(self, claim_state: ClaimState, due: float, why: str = "") -> None:
+        """End a removed claim as released, and release it at ``due``, even if an interrupt strikes in a hook."""
+        try:
+            self.end(claim_state, "released", why)
+        finally:
+            self.release_later(claim_state, due)

@@ -324,8 +324,7 @@ class Renewer(ClaimRegistry):
     def _release_orphan(self, claim_state: ClaimState) -> bool:
         if not self.remove(claim_state):
             return False
-        self.end(claim_state, "released", "its handle was garbage-collected")
-        self.release_later(claim_state, self.runtime.now())
+        self.end_and_release(claim_state, self.runtime.now(), "its handle was garbage-collected")
         return True
 
     async def close(self) -> None:
@@ -350,8 +349,7 @@ class Renewer(ClaimRegistry):
         now = self.runtime.now()
         for claim_state in batch:
             if self.remove(claim_state):
-                self.end(claim_state, "released", "its client was closed")
-                self.release_later(claim_state, now)
+                self.end_and_release(claim_state, now, "its client was closed")
                 claim_state.mailbox.post(Signal(model.GONE, claim_state.claim.id))
         return len(batch) == AT_ONCE
 
