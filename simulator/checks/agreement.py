@@ -98,8 +98,15 @@ class Agreement:
                         # A holder needs no signal and no reply: its lease ends unless a renewal confirms it.
                         within_s = mine.claim.ttl_s + self._prompt_s if mine.admitted else self._settle_s
                         yield Difference(kind, host.name, mine.claim.id, within_s)
-            yield from self._forgotten(host, live.values())
+            yield from self._forgotten(host, self._touched(queues, live))
             yield from self._more(host, queues)
+
+    def _touched(self, queues: Queues, live: Mapping[str, ClaimView]) -> Iterable[ClaimView]:
+        """Return the ``live`` claims that must expire in time. After a step back, that needs a waiter's requests."""
+        if not self.environment.plan.has("step back"):
+            return live.values()
+        waited = [queue.claims for queue in queues.values() if not all(claim.admitted for claim in queue.claims)]
+        return [claim for claims in waited for claim in claims if claim.id in live]
 
     def _forgotten(self, host: Host, claims: Iterable[ClaimView]) -> Iterator[Difference]:
         """Yield the claims that a live client made and neither keeps nor passed on, unless they are about to expire."""
