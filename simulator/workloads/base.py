@@ -301,7 +301,7 @@ async def increment(host: Host, cell: OpenedCell) -> bool:
     """
     opening = cell.opening
     id, value = host.new_id(), int(opening.value or b"0") + 1
-    host.note("call", id=id, op="put", key=opening.cell, under=cell.call, value=value)
+    host.note("call", id=id, op="put", key=opening.cell, under=cell.call, value=value, expects=opening.version)
     try:
         await cells.put(host.session, opening, b"%d" % value, ())
     except StaleToken as refused:

@@ -16,6 +16,15 @@ from holdfast.lab.checkers.models import UNKNOWN, CellModel, HistoryOperation, M
 from holdfast.lab.history import Event, by_time
 
 GOOD = {
+    "a put is refused because another process has written under the same opening": """
+        1 a call open x 1 token=5 claim=c opening=1
+        2 a done 1 value=null version=1
+        3 b call open x 2 token=5 claim=c opening=1
+        4 b done 2 value=null version=1
+        5 b call put x 3 under=2 value=1 expects=1
+        6 b done 3 version=2
+        7 a call put x 4 under=1 value=1 expects=1
+        8 a refused 4""",
     "a read during a write may find the old value": """
         1 a call write x 1 value=1
         2 b call read x 2

@@ -193,9 +193,10 @@ class CellModel:
                 return None
             return state if _agrees(operation, state) else None
         if op == "put":
+            is_outdated = operation.call.get("expects", version) != version
             if operation.outcome == REFUSED:
-                return state if own != fence else None
-            if own not in (None, fence):
+                return state if own != fence or is_outdated else None
+            if own not in (None, fence) or is_outdated:
                 return None
             state = fence, version + self.bump, value if operation.value is None else operation.value
             return state if operation.version in (None, state[1]) else None
