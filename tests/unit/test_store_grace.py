@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,10 +14,19 @@ from holdfast.store.client.operations import StoreOperations
 from holdfast.store.client.scan import KeyScan
 from holdfast.store.client.state import DEFAULTS, StoreClientState
 from holdfast.store.data.map import StoreMap
+from holdfast.store.data.marker import EMPTY, SERVING
 from holdfast.store.data.record import GRACE_MS, Record, WriteStamp
-from holdfast.store.data.requests import ChangeState, StoreHints, WriteRecords
+from holdfast.store.data.requests import (
+    ChangeState,
+    DropRecords,
+    NodeRequest,
+    Operation,
+    ScanRecords,
+    StoreHints,
+    WriteRecords,
+)
 from holdfast.store.maintenance.maintainer import StoreMaintainer
-from holdfast.store.maintenance.node_states import accept_loss
+from holdfast.store.maintenance.node_states import accept_loss, distrust
 from holdfast.store.maintenance.repair import deliver_page
 from holdfast.store.maintenance.status import unready_nodes
 from holdfast.store.protocol.copies import CopyRules
@@ -186,6 +196,141 @@ def test_an_outdated_node_waits_for_a_silent_one_or_for_the_operator(returns: bo
         assert drive(accept_loss(store.program)) == [store.first]
     store.repair()
     assert store.program.get() == (None if returns else b"5")
+
+
+def when(store: Store, kind: type, then: Callable[[], object], name: str = "") -> None:
+    """Call ``then`` once, before a node gets the next request of this kind."""
+
+    def before(asked: str, request: NodeRequest) -> None:
+        if isinstance(request, kind) and name in ("", asked):
+            store.nodes.before = lambda name, request: None
+            then()
+
+    store.nodes.before = before
+
+
+@pytest.mark.parametrize("verb", ["get", "keys"])
+def test_an_answer_of_an_outdated_node_does_not_count_after_the_node_is_emptied(verb: str) -> None:
+    store = Store()
+    with_an_outdated_node(store)
+    program = Program(store.nodes, store.map, 2)
+
+    def with_maintenance(operation: Operation[Any]) -> Operation[Any]:
+        """Let the client's maintainer run between a round's answers and the operation's next step."""
+        answers = None
+        while True:
+            try:
+                answers = yield operation.send(answers)
+            except StopIteration as end:
+                return end.value
+            if program.health.ages.lagging or verb == "keys":
+                drive(StoreMaintainer(program).round())
+
+    if verb == "get":
+        assert store.nodes.run(with_maintenance(program.registers.get(b"k", program.now() + 2))).value is None
+    else:
+        store.nodes.down = {store.first}
+        drive(StoreMaintainer(program).probe())
+        store.nodes.down = set()
+        assert store.nodes.run(with_maintenance(KeyScan(program, b"").next_page())).keys == []
+
+
+@pytest.mark.parametrize("declared", [False, True])
+def test_a_node_that_restarts_while_it_is_emptied_brings_nothing_back(declared: bool) -> None:
+    store = Store()
+    with_an_outdated_node(store)
+    when(store, DropRecords, lambda: store.nodes.restart_with_snapshot(store.first))
+    maintainer = StoreMaintainer(store.program)
+    while store.nodes.runs[store.first] == 1:
+        store.nodes.now_s += 1
+        drive(maintainer.round())
+    if declared:
+        drive(distrust(store.program, store.map, store.first))
+    store.live(0.2)
+    assert (store.nodes.state(store.first), store.program.get()) == (SERVING, None)
+
+
+@pytest.mark.parametrize("paused_at", [ScanRecords, DropRecords])
+def test_a_client_that_pauses_while_it_empties_a_node_drops_nothing_after_the_refill(paused_at: type) -> None:
+    store = Store()
+    with_an_outdated_node(store)
+    drive(StoreMaintainer(store.program).round())
+    assert store.nodes.state(store.first) == EMPTY
+    store.program.call("set", b"new", None)
+
+    def refill() -> None:
+        store.nodes.now_s += 10
+        store.repair()
+
+    when(store, paused_at, refill)
+    maintainer = StoreMaintainer(store.program)
+    while store.nodes.state(store.first) == EMPTY:
+        store.nodes.now_s += 1
+        drive(maintainer.round())
+    assert store.nodes.holders(store.map, "k") == dict.fromkeys("abc", b"new")
+
+
+def test_a_deletion_reaches_the_new_nodes_of_a_move_that_stands_still() -> None:
+    store = Store()
+    store.map = store.map.begun(store.nodes.add(*"def"))
+    serving(store.nodes, store.map)
+    put(store.nodes, store.map, "k", b"old", 1)
+    missing = store.map.sets(store.map.partition("k"))[1][0]
+    put(store.nodes, store.map, "k", None, 2, *set("abcdef") - {missing}, expires_ms=store.nodes.now_ms())
+    store.live(1.1)
+    assert Program(store.nodes, store.map).get() is None
+
+
+def test_a_read_gets_past_an_old_fence_while_another_node_is_down() -> None:
+    store = Store()
+    with_a_late_tombstone(store, 7)
+    store.nodes.down = {store.first}
+    store.program.call("set", b"new", None)
+    store.nodes.down = {store.last}
+    assert Program(store.nodes, store.map, 2).get() == b"new"
+
+
+def test_each_read_with_a_token_shuts_out_earlier_holders_for_a_grace() -> None:
+    store = Store()
+    for _ in range(2):
+        assert store.program.call("get", 5) is None
+        store.live(0.8)
+    with pytest.raises(StaleToken):
+        store.program.call("put", b"late", 4, None)
+
+
+def test_a_new_counter_in_a_cache_wins_against_a_value_that_has_just_expired_on_a_silent_node() -> None:
+    store = Store(replicas=2, quorum=1)
+    now_ms = store.nodes.now_ms()
+    put(store.nodes, store.map, "k", b"7", now_ms * 1000, store.first, expires_ms=now_ms + 1000)
+    store.nodes.now_s += 5  # Redis would have purged the other copy by now
+    store.nodes.down = {store.first}
+    store.program.health.failed(store.first, Unavailable("connection refused"))
+    assert store.program.call("incr", 1, None) == 1
+    store.nodes.down = set()
+    store.repair()
+    assert store.program.get() == b"1"
+
+
+def test_two_clients_that_create_a_counter_in_a_cache_beside_a_silent_node_get_two_numbers() -> None:
+    store = Store(replicas=2, quorum=1)
+    store.nodes.down = {store.last}
+    programs = [Program(store.nodes, store.map, seed) for seed in (1, 2)]
+    updates = [program._operations.incr(program.now() + 2, "k", 1, None) for program in programs]  # pyright: ignore[reportPrivateUsage]
+    rounds: list[Any] = [next(update) for update in updates]
+    numbers: list[int] = []
+    # Each reads, raises the fence and reads again before the first one writes.
+    for at in (0, 0, 0, 1, 1, 1, *[0] * 9, *[1] * 9):
+        if len(numbers) <= at:
+            try:
+                rounds[at] = updates[at].send(store.nodes.run(one_round(rounds[at])))
+            except StopIteration as end:
+                numbers.append(end.value)
+    assert numbers == [1, 2]
+
+
+def one_round(round: Any) -> Operation[Any]:
+    return (yield round)
 
 
 def test_a_node_whose_clock_is_wrong_is_not_taken_for_outdated() -> None:

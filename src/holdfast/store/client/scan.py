@@ -80,6 +80,7 @@ class KeyScan:
         self._cursor = 0
         # Listing all keys visits several replicas of each key. The keys in this set are skipped from now on, so
         # that none is listed twice.
+        self._witnesses: dict[str, int] = {}  # as in `QuorumPoll`, for the present page
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -94,6 +95,7 @@ class KeyScan:
         Raise `Unavailable` if so many servers are down that some keys could be missed.
         """
         name, partitions = self._reads[0]
+        self._witnesses.clear()
         try:
             page = yield from self._read(name)
             found = {
@@ -213,9 +215,9 @@ class KeyScan:
         return later
 
     def _check_ages(self) -> Operation[None]:
-        """Raise `NodeFailed` if a node that this scan reads was away for too long."""
-        names = [name for name, _ in self._reads]
-        outdated = yield from self._context.health.ages.outdated_among(names, self._map, PROBE_WITHIN_S)
+        """Raise `NodeFailed` if a node that answered for this page was away for too long."""
+        ages = self._context.health.ages
+        outdated = yield from ages.outdated_among(ages.suspects(self._witnesses), self._map, PROBE_WITHIN_S)
         if outdated:
             raise NodeFailed(min(outdated), str(away_too_long(min(outdated))))
 
@@ -234,7 +236,7 @@ class KeyScan:
                 f"cannot list the keys of this store, because the server of node {name} "
                 f"{markers.belongs_elsewhere(marker.store)}"
             )
-        self._context.health.ages.note(name, marker.compared_ms)
+        self._witnesses[name] = marker.compared_ms
         return marker.epoch
 
 

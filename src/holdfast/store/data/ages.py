@@ -7,7 +7,7 @@ another one was. Clocks differ, so that is only a suspicion. A probe of all node
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from statistics import median_low
 from typing import NamedTuple
@@ -102,9 +102,14 @@ class NodeAges:
         """Return whether a recent probe has shown that a node is outdated."""
         return name in (self._judged() or ())
 
-    def outdated_among(self, names: Iterable[str], map: StoreMap, within_s: float) -> Operation[frozenset[str]]:
-        """Return which of these nodes are outdated. If one lags, and no recent probe decides, probe all nodes."""
-        suspects = self.lagging.intersection(names)
+    def suspects(self, compared_ms: Mapping[str, int]) -> frozenset[str]:
+        """Return the nodes that lag by what their answers said, even if a probe has seen them emptied since."""
+        for name, at_ms in compared_ms.items():
+            self.note(name, at_ms)
+        return self.lagging.intersection(compared_ms)
+
+    def outdated_among(self, suspects: frozenset[str], map: StoreMap, within_s: float) -> Operation[frozenset[str]]:
+        """Return which of the `suspects` are outdated. Probe all nodes, unless a recent probe decides."""
         if not suspects:
             return suspects
         outdated = self._judged()

@@ -333,6 +333,8 @@ class DropRecords(NamedTuple):
 
     origin: RequestOrigin
     records: Sequence[tuple[RecordKey, WriteStamp]]
+    # If given, a node with another incarnation deletes nothing, since it may have been filled meanwhile.
+    incarnation: str = ""
 
 
 NodeRequest = (

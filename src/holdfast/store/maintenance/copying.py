@@ -46,7 +46,9 @@ class NodeCopier:
         """Delete the data of a node that was away for too long, unless its incarnation has changed."""
         renew_claim = partial(claim, self._access, self._map, name, incarnation)
         if await renew_claim():
-            await self._pages(partial(drop_page, self._map, name, lambda _: False), renew_claim)
+            await self._pages(
+                partial(drop_page, self._map, name, lambda _: False, incarnation=incarnation), renew_claim
+            )
             await begin_again(self._access, self._map, name, incarnation, RETURNED)
 
     async def fill(self, name: str, incarnation: str) -> None:
@@ -88,7 +90,8 @@ class NodeCopier:
         _, comparable = to_compare(map, {name: {} for name in names})
         sums = {name: await self._sums(name, renews=len(comparable) < len(names)) for name in names}
         differing, complete = to_compare(map, sums)
-        await self._copy(CopyJob(map, differing, differing, access.random))
+        sources = {at: [name for name in present if name in map.sets(at)[0]] for at, present in differing.items()}
+        await self._copy(CopyJob(map, sources, differing, access.random, fills=False))
         await self._survey.probe()
         # A node's age counts from the start, since it may have missed writes to keys that were already compared.
         return len(differing), [

@@ -207,7 +207,8 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         if name in markers and is_outdated(map, name, ages[name], intact, silent)
     }
     for name, marker in restarted.items():
-        old = is_outdated(map, name, replies[name].now_ms - marker.compared_ms, intact)
+        # The marker of a node that is being emptied no longer tells the age of the records that are left.
+        old = marker.began_as == STALE or is_outdated(map, name, replies[name].now_ms - marker.compared_ms, intact)
         needs.append(NodeNeed(JOIN, name, STALE if old else RETURNED if served else NEW))
     needs += _missed_writes(replies, markers, ages, history)
     writable = {name: marker for name, marker in markers.items() if not replies[name].refuses}
@@ -307,16 +308,17 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
     Return a pair:
 
-    - A dict that maps each partition that needs repair to its available replicas.
+    - A dict that maps each partition that needs repair to its available replicas, also those that it is moving to.
     - The set of nodes that will be fully up to date after the repair.
     """
     differing: dict[int, list[str]] = {}
     complete = set(sums)
     needed = map.covering if map.strict else 1
     for partition in range(map.partitions):
-        kept = map.sets(partition)[0]
+        sets = map.sets(partition)
+        kept = dict.fromkeys(name for names in sets for name in names)
         present = [name for name in kept if name in sums]
-        if len(present) < needed:
+        if sum(name in sums for name in sets[0]) < needed:
             complete -= set(kept)
         elif len({sums[name].get(partition, 0) for name in present}) > 1:
             differing[partition] = present

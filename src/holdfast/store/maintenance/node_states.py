@@ -17,7 +17,7 @@ from collections.abc import Mapping
 
 from ...errors import Misuse, Unavailable
 from ..data.map import StoreMap
-from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, NodeMarker, new_incarnation, unpack
+from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, STALE, NodeMarker, new_incarnation, unpack
 from ..data.requests import ChangeState, JoinStore, ProbeNode, ProbeReply
 from .access import StoreAccess, random_id
 from .diagnosis import diagnose
@@ -87,9 +87,10 @@ async def distrust(access: StoreAccess, map: StoreMap, name: str) -> None:
             f"nothing was changed, since this server does not have the data of the node {name} of the store "
             f"{map.name!r}: check the node's name and the URL. A server without data needs no mark"
         )
+    began_as = STALE if marker.began_as == STALE else RETURNED
     if marker.run_id != reply.run_id:
-        await join(access, map, name, RETURNED)
-    elif not await begin_again(access, map, name, marker.incarnation, RETURNED):
+        await join(access, map, name, began_as)
+    elif not await begin_again(access, map, name, marker.incarnation, began_as):
         raise Unavailable(f"another client changed the state of the node {name} at the same time: try again")
 
 

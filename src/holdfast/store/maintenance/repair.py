@@ -71,6 +71,8 @@ class CopyJob(NamedTuple):
     # The nodes to copy to, for each partition. They receive only the records that they lack.
     targets: Mapping[int, Sequence[str]]
     random: Callable[[], float]
+    # If False, a target that is no source gets only later records of the keys that it has. The mover brings the rest.
+    fills: bool = True
 
     @property
     def scanned(self) -> list[str]:
@@ -161,6 +163,8 @@ def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _Miss
     source = next(name for name in (*sources, *targets) if heads[name] is newest)
     stamp, fence = heads[source].stamp, max(head.fence for head in heads.values())
     lacking = [name for name in targets if heads[name].stamp != stamp or heads[name].fence < fence]
+    if not job.fills:
+        lacking = [name for name in lacking if name in sources or heads[name].stamp != NONE]
     if lacking and NONE < stamp < fence:
         confirmed = sum(heads[name].stamp == stamp for name in sources) >= job.map.write
         if not confirmed or any(heads[name].stamp != stamp < heads[name].fence for name in lacking):
@@ -328,14 +332,17 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
     return CopyPage(scanned.cursor, len(scanned.records), len(hints), size)
 
 
-def drop_page(map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: int) -> Operation[CopyPage]:
+def drop_page(
+    map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: int, incarnation: str = ""
+) -> Operation[CopyPage]:
     """Delete unwanted keys from the server ``name``, for example after they have moved to another server. Each call
     handles one batch, starting at ``cursor``.
 
-    ``keeps(partition)`` returns whether the server should keep the keys of that partition (shard).
+    ``keeps(partition)`` returns whether the server should keep the keys of that partition (shard). With an
+    ``incarnation``, a node that has another one by now keeps everything.
     """
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     dropped = [(key, head.stamp) for key, head in scanned.records if not keeps(key.partition)]
     if dropped:
-        yield from send(name, DropRecords(map.origin, dropped))
+        yield from send(name, DropRecords(map.origin, dropped, incarnation))
     return CopyPage(scanned.cursor, len(scanned.records))

@@ -314,7 +314,9 @@ class StoreNode:
 
     def _drop_records(self, request: DropRecords) -> int | NodeRefusal:
         marker = self._admit(request.origin)
-        return marker if isinstance(marker, NodeRefusal) else self._drop(RECORDS, request.records)
+        if isinstance(marker, NodeRefusal):
+            return marker
+        return self._drop(RECORDS, request.records) if request.incarnation in ("", marker.incarnation) else 0
 
     # The following helpers are shared by the request handlers above.
 

@@ -293,7 +293,8 @@ def _drop_hints(prefix: bytes, request: DropHints) -> PackedRequest:
 def _drop_records(prefix: bytes, request: DropRecords) -> PackedRequest:
     keys = [prefix + stored_key(key) for key, _ in request.records]
     stamps = [_STAMP.pack(*stamp) for _, stamp in request.records]
-    return _script_call(scripts.DROP_RECORDS, (prefix + b"node", *keys), (*_origin(request.origin), *stamps), int)
+    args = (*_origin(request.origin), *stamps, request.incarnation.encode())
+    return _script_call(scripts.DROP_RECORDS, (prefix + b"node", *keys), args, int)
 
 
 _PACKERS: dict[type[NodeRequest], Callable[[bytes, Any], PackedRequest]] = {

@@ -513,12 +513,14 @@ return dropped
 
 # This script deletes values from one replica of the key-value store, for example after they have moved elsewhere.
 # KEYS: the replica's metadata key, then the keys to delete.
-# ARGV: the store's ID, the client's configuration version, then the version that the client saw for each key.
+# ARGV: the store's ID, the client's configuration version, the version that the client saw for each key, then the
+# incarnation that the node must have, or ''.
 # A key is kept if it has been overwritten with a newer version since.
 # Reply: the number of values deleted.
 DROP_RECORDS = _script(r"""
-local state, refusal = admit()
-if not state then return refusal end
+local state, incarnation = admit()
+if not state then return incarnation end
+if ARGV[#ARGV - 1] ~= '' and ARGV[#ARGV - 1] ~= incarnation then return 0 end
 local dropped = 0
 for i = 2, #KEYS do
   local data = call('GETRANGE', KEYS[i], 0, HEAD - 1)

@@ -20,7 +20,7 @@ from typing import Any
 
 from ...errors import OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
-from ..data.record import ABSENT, COPY_WRITERS, KEPT, NONE, Record, RecordKey, WriteStamp, newest_of
+from ..data.record import ABSENT, COPY_WRITERS, KEPT, MOST, NONE, Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import Answers, NodeRequests, Operation, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
 from .polling import OperationRun
@@ -81,7 +81,8 @@ def update(
         elif present.stamp == NONE and len(records) < run.context.map.replicas and not is_dated:
             # A replica that did not answer may still have an old tombstone, whose counter this update has to exceed.
             # Concurrent updates must all choose the same counter, so they take it from a fence on the primary.
-            fence = present.highest._replace(counter=run.context.yielding_counter(present.highest))
+            # With the highest writer, the fence excludes every write that has its own counter.
+            fence = run.context.next_stamp(present.highest)._replace(writer=MOST)
             yield from _write_to(run, first, key, ABSENT._replace(fence=fence))
             is_dated = True
             continue

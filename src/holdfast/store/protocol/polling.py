@@ -275,7 +275,8 @@ class OperationRun:
             answers: Answers = yield Round(requests, poll.enough, within_s, hedge, hedge_after_s)
             poll.enough(answers)
             poll.end()
-            too_old = bool(health.ages.lagging) and (yield from self._heard_outdated(poll))
+            suspects = health.ages.suspects(poll.witnesses)
+            too_old = bool(suspects) and (yield from self._heard_outdated(poll, suspects))
             too_old = too_old or health.now() - began > VOTES_HOLD_S
             if poll.settled and not too_old:
                 return
@@ -303,11 +304,11 @@ class OperationRun:
                 map, began = context.map, health.now()
                 poll.begin(map)
 
-    def _heard_outdated(self, poll: QuorumPoll) -> Operation[bool]:
+    def _heard_outdated(self, poll: QuorumPoll, suspects: frozenset[str]) -> Operation[bool]:
         """Return whether ``poll`` has counted the records of a node that turns out to be outdated."""
         map, health = self.context.map, self._health
         within_s = max(0.0, min(health.try_s(map.servers), self.left_s))
-        outdated = yield from health.ages.outdated_among(poll.witnesses, map, within_s)
+        outdated = yield from health.ages.outdated_among(suspects, map, within_s)
         poll.troubles.update({name: away_too_long(name) for name in outdated})
         return bool(outdated)
 

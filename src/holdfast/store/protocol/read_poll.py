@@ -90,8 +90,8 @@ class QuorumPoll:
     def begin(self, map: StoreMap) -> None:
         """Start or restart this quorum read or write with the server list ``map``, discarding all earlier replies."""
         self._map = map
-        self.witnesses: set[str] = set()
-        """The nodes whose records this poll relies on."""
+        self.witnesses: dict[str, int] = {}
+        """The nodes whose records this poll relies on, each with the ``compared_ms`` of its answer."""
 
     def requests(self, health: NodeHealth) -> NodeRequests:
         """Return the requests for the next attempt at a quorum read or write, grouped by the name of
@@ -172,7 +172,7 @@ class QuorumPoll:
         if ages.lagging and ages.is_outdated(name):
             self.troubles[name] = away_too_long(name)
             return False
-        self.witnesses.add(name)
+        self.witnesses.setdefault(name, compared_ms)
         return True
 
 

@@ -119,8 +119,8 @@ class RegisterProtocol:
         record_key, run = self._begin_strict(key, until, "get with a token")
         (found,) = yield from run.read([record_key])
         newest, highest = newest_of(found.values()), highest_stamp(found.values())
-        if newest.stamp.token == highest.token == token:
-            # A write quorum that has this record shuts out earlier holders already.
+        if newest.stamp.token == highest.token == token and self._live(newest):
+            # A write quorum that has this value shuts out earlier holders already. A tombstone needs a new grace.
             if self.map.read >= self.map.write and all(one.stamp == newest.stamp for one in found.values()):
                 return newest
             (votes,) = yield from run.write_back([(record_key, newest)])

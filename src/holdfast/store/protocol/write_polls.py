@@ -71,8 +71,8 @@ class VoteCount:
         self.yes: set[str] = set()
         self.no: set[str] = set()
         self.won = self.lost = False
-        """``won`` is true once a quorum of servers has accepted the write. ``lost`` is true once so many have refused
-        it that a quorum is impossible.
+        """``won`` is true once a quorum of servers has accepted the write. ``lost`` is true once refusals call for
+        a higher stamp.
         """
 
     @property
@@ -112,6 +112,10 @@ class VoteCount:
             self.won = len(self.yes) >= self.needed and all(
                 len(self.yes.intersection(names)) >= self.needed for names in self.sets
             )
+
+    def end_try(self) -> None:
+        """Give up if a node has refused and the others made no quorum, rather than wait for those that are silent."""
+        self.lost = self.lost or (bool(self.no) and not self.won)
 
     def not_done(self, name: str) -> None:
         """Record that the latest attempt at a quorum write definitely did not take effect on the replica ``name``."""
@@ -240,6 +244,13 @@ class WritePoll(QuorumPoll):
             if any(self.records[index][1].value is not None for index in kept):
                 self._health.accepted_write(name)
 
+    def end(self) -> None:
+        super().end()
+        for index in list(self._pending):
+            self.votes[index].end_try()
+            if self.votes[index].lost:
+                del self._pending[index]
+
     @property
     def settled(self) -> bool:
         return not self._pending
@@ -278,6 +289,10 @@ class FencePoll(QuorumPoll):
             self.votes.count(name, reply.outcome, reply.record.highest, has_vote=has_vote)
             if name in self.votes.yes:
                 self.promised[name] = reply.record
+
+    def end(self) -> None:
+        super().end()
+        self.votes.end_try()
 
     @property
     def newest(self) -> tuple[Record, bool]:
