@@ -311,6 +311,14 @@ def test_a_cache_keeps_an_expired_key_only_while_the_value_that_it_replaced_coul
     assert abs(node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:k".encode()) - kept_ms) < 30_000
 
 
+def test_a_renewal_of_tombstones_leaves_the_short_lived_values_of_a_cache_alone(node: RedisNode) -> None:
+    origin, record = RequestOrigin("mine", 1), Record(WriteStamp(0, now_ms() * 1000, 1), b"v", now_ms() + 60_000)
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    node.do(WriteRecords(origin, [(RecordKey(1, b"k"), record)], is_cache=True))
+    all_of(node, SumRecords(0, 100, renews=True))
+    assert node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:k".encode()) < 90_000
+
+
 @pytest.mark.parametrize("name", [NAME.replace("[a]", "a"), f"{NAME}:2024"])
 def test_a_walk_leaves_other_stores_alone(node: RedisNode, redis_url: str, name: str) -> None:
     other = RedisNode(redis_url, name)

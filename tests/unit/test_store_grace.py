@@ -270,6 +270,48 @@ def test_a_client_that_pauses_while_it_empties_a_node_drops_nothing_after_the_re
     assert store.nodes.holders(store.map, "k") == dict.fromkeys("abc", b"new")
 
 
+def test_a_fill_that_takes_longer_than_a_grace_ends_and_brings_nothing_back() -> None:
+    store = Store()
+    store.program.call("set", b"old", None)
+    store.nodes.lose_memory(store.first)
+    filler, other = (StoreMaintainer(Program(store.nodes, store.map, seed)) for seed in (2, 3))
+
+    def meanwhile() -> None:
+        now_ms, others = store.nodes.now_ms(), set("abc") - {store.first}
+        put(store.nodes, store.map, "k", None, now_ms * 1000, *others, expires_ms=now_ms)
+        for _ in range(12):
+            store.nodes.now_s += GRACE_S / 10
+            drive(other.probe())
+            drive(other.repair())
+
+    when(store, WriteRecords, meanwhile, store.first)
+    while store.nodes.state(store.first) != SERVING:
+        store.nodes.now_s += 1
+        drive(filler.round())
+    drive(other.round())
+    assert (store.nodes.state(store.first), store.program.get()) == (SERVING, None)
+
+
+def test_a_node_whose_fill_is_cut_off_again_and_again_brings_nothing_back() -> None:
+    store = Store()
+    store.program.call("set", b"old", None)
+    store.nodes.down = {store.first}
+    store.program.call("delete")
+    for _ in range(3):
+        store.live(0.3)
+        store.nodes.restart_with_snapshot(store.first)
+        store.nodes.down = set()
+        when(store, ScanRecords, lambda: store.nodes.down.add(store.first))
+        filler = StoreMaintainer(Program(store.nodes, store.map, 2))
+        while not store.nodes.down:
+            store.nodes.now_s += 1
+            drive(filler.round())
+    store.live(0.3)
+    store.nodes.down = set()
+    store.live(0.2)
+    assert (store.nodes.state(store.first), store.program.get()) == (SERVING, None)
+
+
 def test_a_deletion_reaches_the_new_nodes_of_a_move_that_stands_still() -> None:
     store = Store()
     store.map = store.map.begun(store.nodes.add(*"def"))

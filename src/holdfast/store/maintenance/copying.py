@@ -12,7 +12,7 @@ from ..data.marker import RETURNED, SERVING
 from ..data.requests import Operation, SumRecords, SumReply
 from ..transport.node_health import PROBE_S
 from .access import RepairCounts, StoreAccess, all_pages
-from .diagnosis import CLAIMED_MS, DELIVER, counts, same_incarnations, to_compare, to_fill
+from .diagnosis import CLAIMED_MS, DELIVER, REPAIR_MS, counts, same_incarnations, to_compare, to_fill
 from .node_states import begin_again, claim, fall_behind, serve
 from .repair import PAGE, CopyJob, CopyPage, copy_page, deliver_page, drop_page
 from .repair_turn import RepairTurn
@@ -65,11 +65,14 @@ class NodeCopier:
                 f"wait until the missing nodes are back, or accept that some writes may be lost ({command})",
             )
             return
+        job = CopyJob(map, sources, dict.fromkeys(sources, (name,)), access.random)
+        # The claim makes the node's old records look new, so the tombstones that they lack must start a new grace too.
+        for source in job.scanned:
+            await self._sums(source, renews=True)
         renew_claim = partial(claim, access, map, name, incarnation)
         if not await renew_claim():
             return
         log.info("store %s: node %s is being filled with data from the other nodes", map.name, name)
-        job = CopyJob(map, sources, dict.fromkeys(sources, (name,)), access.random)
         await self._copy(job, renew_claim)
         await self._survey.probe()
         if not self._kept_data(job.scanned) or self._restarted(name) or access.map.origin != map.origin:
@@ -77,18 +80,24 @@ class NodeCopier:
                 f"copying data to node {name} has to start over, because another node lost its data or the "
                 "store's node list changed during the copy. It will be retried automatically"
             )
-        # The copy is only as fresh as the stalest node that it came from.
-        oldest_ms = max((before.ages[source] for source in job.scanned), default=0)
-        if await serve(access, map, name, incarnation, oldest_ms + self._elapsed_ms()):
+        # The copy is only as fresh as the stalest node that it came from. But comparisons during a long fill have kept
+        # the tombstones, so the node need not count as outdated, which would start it all again.
+        then_ms, now_ms = (
+            max((seen.ages[source] for source in job.scanned), default=0) for seen in (before, self._survey.diagnosis)
+        )
+        if await serve(access, map, name, incarnation, min(then_ms + self._elapsed_ms(), now_ms + REPAIR_MS)):
             log.info("store %s: node %s has its data back, and serves again", map.name, name)
 
     async def compare(self) -> tuple[int, list[str]]:
         """Make the nodes alike. Return how many partitions differed, and the nodes that now have all earlier writes."""
         access, map, markers = self._access, self._map, self._before.markers
-        names = [name for name, marker in markers.items() if counts(marker) and not self._replies[name].refuses]
+        writable = [name for name in markers if not self._replies[name].refuses]
+        names = [name for name in writable if counts(markers[name])]
         # Absent nodes that share a partition cannot be emptied and filled on their return, so they need the tombstones.
+        # So does an empty node, which is not compared while it is being filled.
         _, comparable = to_compare(map, {name: {} for name in names})
-        sums = {name: await self._sums(name, renews=len(comparable) < len(names)) for name in names}
+        renews = len(comparable) < len(writable)
+        sums = {name: await self._sums(name, renews=renews) for name in names}
         differing, complete = to_compare(map, sums)
         sources = {at: [name for name in present if name in map.sets(at)[0]] for at, present in differing.items()}
         await self._copy(CopyJob(map, sources, differing, access.random, fills=False))

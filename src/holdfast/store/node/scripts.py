@@ -444,7 +444,7 @@ local function read(key)
   local data = call('GETRANGE', key, 0, last)
   if data == '' then return nil end
   local expires = unpack('>I8', data, 27)
-  if ARGV[6] == '1' and expires > 0 and call('PTTL', key) < GRACE * 0.75 then call('PEXPIRE', key, GRACE) end
+  if ARGV[6] == '1' and expires > 0 and expires < overdue + GRACE * 0.75 then call('PEXPIRE', key, GRACE) end
   return not (expires > 0 and expires <= overdue) and data
 end
 """
