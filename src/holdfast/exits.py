@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import operator
 import sys
 import threading
 from collections.abc import Callable
+from importlib import import_module
 from typing import Any
 
 from . import forks
@@ -19,6 +21,7 @@ has_ended = False
 
 _steps: list[Callable[[], object]] = []
 _watches_child = False
+_importing = threading.RLock()
 
 
 class ThreadCallback:
@@ -68,6 +71,23 @@ class _AfterAtexit:
 atexit.register(_AfterAtexit())
 
 
+def import_thread_pools() -> None:
+    """Import the module of `ThreadPoolExecutor`, as most engines' libraries do, even if the main thread has ended.
+
+    Python refuses the module's exit handler then. So that is called at once, as it would have been by now.
+    """
+    try:
+        import_module("concurrent.futures.thread")
+    except RuntimeError:
+        names = vars(threading)
+        with _importing:
+            register, names["_register_atexit"] = names["_register_atexit"], operator.call
+            try:
+                import_module("concurrent.futures.thread")
+            finally:
+                names["_register_atexit"] = register
+
+
 def watch_child() -> None:
     """Clean up also if this process is a forked child of `multiprocessing`, which runs no `atexit` functions."""
     global _watches_child  # noqa: PLW0603
@@ -80,7 +100,12 @@ def watch_child() -> None:
             util.register_after_fork(watch_child, lambda again: again())  # pyright: ignore[reportUnknownLambdaType]
         return
     _watches_child = True
-    if package.get_start_method(allow_none=True) != "spawn":
+    if package.get_start_method(allow_none=True) == "spawn":
+        return
+    thread = threading.current_thread()
+    if util.is_exiting() and thread is not threading.main_thread() and not thread.daemon:  # too late for a finalizer
+        threading.Thread(target=_end_after_threads, name="holdfast-exit").start()
+    else:
         util.Finalize(None, _end_child, exitpriority=-sys.maxsize)
 
 

@@ -128,6 +128,66 @@ def test_a_thread_that_still_runs_is_told_before_its_lock_is_released(
     assert observer(redis_url).claims("x") == ()
 
 
+@pytest.mark.parametrize(("end", "way"), [("exit", "argument"), ("sigterm", "global"), ("sigterm", "attribute")])
+def test_a_thread_that_was_given_a_lease_is_told_by_the_main_threads_callback(
+    run: Run, redis_url: str, observer: Callable[[str], Observer], end: str, way: str
+) -> None:
+    program = """
+holdfast.sync.last_release.TELL_S = 60
+hf = holdfast.connect(url)
+lease, kept = hf.lock("x", ttl_s=600).acquire(), hf.lock("y").acquire()
+lease.on_lost(lambda: say(lease.state, is_taken()))
+kept.on_lost(lambda: os._exit(9))
+inside = threading.Event()
+
+def work(given=None):
+    inside.set()
+    time.sleep(600)
+
+class Worker:
+    def __init__(self):
+        self.given, self.other = lease, kept
+    def run(self):
+        with self.given:
+            work()
+
+ways = {"argument": (work, [lease]), "global": (lambda: work() or lease.release(), []), "attribute": (Worker().run, [])}
+threading.Thread(None, ways[sys.argv[3]][0], args=ways[sys.argv[3]][1], daemon=True).start()
+inside.wait()
+if sys.argv[2] == "sigterm":
+    signal.raise_signal(signal.SIGTERM)
+"""
+    done = run("import holdfast.sync.last_release" + program, redis_url, end, way)
+    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGTERM * (end == "sigterm"), "LOST True\n", "")
+    assert observer(redis_url).claims("x") == ()
+
+
+def test_a_thread_that_outlives_the_main_thread_can_connect(run: Run, url: str) -> None:
+    program = """
+def work():
+    threading.main_thread().join()
+    say(holdfast.connect(url).lock("x").acquire().state)
+threading.Thread(target=work).start()
+"""
+    done = run(program, url)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "HELD\n", "")
+
+
+def test_a_forked_child_releases_a_lock_that_it_first_uses_after_its_target_has_returned(
+    run: Run, redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    program = """
+def work():
+    threading.main_thread().join()
+    lease = holdfast.connect(url).lock("x", ttl_s=600).acquire()
+    say(is_taken(), lease.state)
+multiprocessing.get_context("fork").Process(target=lambda: threading.Thread(target=work).start()).start()
+"""
+    done = run(program, redis_url)
+    assert (done.stdout, done.stderr) == ("True HELD\n", "")
+    assert observer(redis_url).claims("x") == ()
+
+
 def test_the_lock_of_a_thread_that_does_not_stop_is_left_to_expire(
     run: Run, redis_url: str, observer: Callable[[str], Observer]
 ) -> None:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextvars
 import gc
+import itertools
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from typing import Any
+from unittest import mock
 
 import pytest
 from apis import Api, go, held
@@ -21,6 +25,7 @@ from holdfast.core import origins, own_waits, statements
 from holdfast.core.lease_holder import LeaseHolder
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
+from holdfast.sync import last_release
 
 KINDS: dict[str, Callable[..., Any]] = {
     "lock": lambda hf, **options: hf.lock("x", **options),
@@ -109,6 +114,143 @@ def test_the_same_work_enters_again(hf: sync.Client, pool: ThreadPoolExecutor, w
     pool.submit(work).result()
     with lock as outer:
         assert contextvars.Context().run(again) is outer
+
+
+def wsgi_host(work: Callable[[], None]) -> None:
+    def application(environ: dict[str, Any], start_response: object) -> None:
+        work()
+
+    reused: dict[str, Any] = {}
+    for _ in range(2):
+        reused.clear()  # as uWSGI may do
+        reused["wsgi.version"] = (1, 0)
+        application(reused, None)
+
+
+def host_in_c(work: Callable[[], None]) -> None:
+    def application(env: object, start: object) -> None:
+        work()
+
+    ended = threading.Event()
+    requests = map(application, [{"wsgi.version": (1, 0)} for _ in range(2)], "ab")
+    _thread.start_new_thread(list, (itertools.chain(requests, iter(ended.set, None)),))
+    assert ended.wait(60)
+
+
+def celery_host(work: Callable[[], None]) -> None:
+    task = pytest.importorskip("celery").Celery(set_as_current=False).task(work, name="work", shared=False)
+    for _ in range(2):
+        task.apply(throw=True)
+
+
+def dramatiq_host(work: Callable[[], None]) -> None:
+    dramatiq = pytest.importorskip("dramatiq")
+    broker = pytest.importorskip("dramatiq.brokers.stub").StubBroker(middleware=[])
+    actor = dramatiq.actor(work, broker=broker)
+    worker = dramatiq.Worker(broker, worker_threads=1, worker_timeout=10)
+    worker.start()
+    for _ in range(2):
+        actor.send()
+    broker.join(actor.queue_name)
+    worker.stop()
+
+
+def rq_host(work: Callable[[], None]) -> None:
+    for _ in range(2):
+        job = pytest.importorskip("rq.job").Job(connection=mock.MagicMock())
+        job._execute = work
+        job.perform()
+
+
+@pytest.mark.parametrize("host", [wsgi_host, host_in_c, celery_host, dramatiq_host, rq_host])
+def test_a_request_or_job_enters_again_and_the_next_of_its_thread_does_not(hf: sync.Client, host: Any) -> None:
+    lock = hf.lock("x", reentrant=True)
+    entered: list[bool] = []
+
+    def work() -> None:
+        entered.extend(lock.try_acquire() is not None for _ in range(2))
+
+    host(work)
+    assert entered == [True, True, False, False]
+
+
+def test_a_response_that_is_streamed_after_the_wsgi_call_enters_only_its_own_requests_lock(hf: sync.Client) -> None:
+    lock = hf.lock("x", reentrant=True, timeout_s=0)
+    request = {"wsgi.version": (1, 0)}
+    lease = (lambda environ, _: lock.acquire())(request, None)
+    with lock as inner:
+        assert inner is lease
+    request.clear()
+    assert lock.try_acquire() is None
+
+
+def in_wrapper(lock: Any) -> Generator[Any]:
+    with contextmanager(in_block)(lock) as lease:
+        yield lease
+
+
+@pytest.mark.parametrize("second", [*WAYS, in_wrapper])
+@pytest.mark.parametrize("first", [*WAYS, in_wrapper])
+def test_a_second_generator_waits_for_a_suspended_one(hf: sync.Client, first: Any, second: Any) -> None:
+    lock = hf.lock("x", reentrant=True, timeout_s=0)
+    for lease in first(lock):
+        with pytest.raises(AcquireTimeout):
+            next(second(lock))
+        assert lease.is_held
+
+
+def test_the_consumer_of_a_generator_and_the_generators_of_a_block_enter_again(hf: sync.Client) -> None:
+    lock = hf.lock("x", reentrant=True, timeout_s=0)
+    decorated = lock(lambda: True)
+
+    def consumer() -> Generator[Any]:
+        for lease in in_block(lock):
+            with lock as inner, contextmanager(in_block)(lock) as wrapped:
+                assert inner is wrapped is lease
+            yield all(decorated() for _ in range(2))
+
+    def delegating(lock: Any) -> Generator[Any]:
+        yield from in_block(lock)
+
+    def acquiring() -> Generator[Any]:
+        lock.acquire()
+        yield from in_block(lock)
+        lock.release()
+
+    assert list(consumer()) == [True]
+    assert list(acquiring())
+    for lease in in_block(lock):
+        with ExitStack() as stack:
+            assert stack.enter_context(lock) is stack.enter_context(contextmanager(in_block)(lock)) is lease
+    for way in (in_block, delegating):
+        with ExitStack() as stack:
+            assert [stack.enter_context(contextmanager(way)(lock))] == list(in_block(lock))
+
+
+@pytest.fixture
+def fixtures_lease(hf: sync.Client) -> Iterator[sync.Lease]:
+    with hf.lock("x", reentrant=True) as lease:
+        yield lease
+
+
+def test_a_fixture_of_pytest_is_like_a_block_around_its_test(hf: sync.Client, fixtures_lease: sync.Lease) -> None:
+    assert list(in_block(hf.lock("x", reentrant=True, timeout_s=0))) == [fixtures_lease]
+
+
+@pytest.mark.parametrize("kind", ["lock", "sticky"])
+def test_closing_a_client_first_tells_the_other_threads_that_hold_its_locks(
+    pool: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr(last_release, "TELL_S", 60.0)
+    engine = MemoryEngine()
+    told: list[object] = []
+    with sync.Client(engine) as other:
+        with sync.Client(engine) as hf:
+            hf.lock("own").acquire().on_lost(lambda: told.append("own"))
+            lease = pool.submit(KINDS[kind](hf).acquire).result()
+            pool.submit(lease.on_lost, lambda: told.append((lease.state, other.lock("x").try_acquire()))).result()
+        assert (told, lease.state) == ([("LOST", None)], "LOST")
+        assert other.lock("x").try_acquire()
 
 
 def test_the_steps_of_a_django_request_are_one_work(hf: sync.Client) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 from ..runtime import Runtime
 from . import statements
 from .lease_holder import Acquisition, LeaseHolder
-from .origins import Origin, is_in_pool
+from .origins import Origin
 from .statements import GENERATOR, Place, WithStatement, frame_at
 
 
@@ -58,7 +58,6 @@ class HeldLeases:
             holder = LeaseHolder(self._mutex, self._everyone)
             if hasattr(local_values, "has_ended"):
                 holder.local_values = weakref.ref(local_values)
-            holder.in_pool = self._is_only_thread is not None and is_in_pool()
             local_values[OwnerLifetime] = OwnerLifetime(holder)
             local_values[LeaseHolder] = holder
         return holder
@@ -155,7 +154,8 @@ class HeldLeases:
     def _place(self, one: Acquisition, places: list[Place], statement: WithStatement | None) -> None:
         origin = Origin(places)
         if self._is_only_thread is not None and not (statement is not None and statement.is_plain):
-            origin.mark(one.holder.in_pool)
+            origin.mark()
+            origin.generators = statements.generators()
         one.origin = origin
         if places and places[0][1].co_flags & GENERATOR:
             with self._mutex:

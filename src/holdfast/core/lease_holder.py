@@ -53,7 +53,7 @@ class Acquisition:
         """Give the lock to the running work if it stays held after its block, as until a transaction's end."""
         if self.is_open:
             origin = Origin([])
-            origin.mark(self.holder.in_pool)
+            origin.mark()
             self.origin = origin
 
     def unlist(self) -> None:
@@ -68,7 +68,7 @@ class Acquisition:
 class LeaseHolder:
     """One thread or task in its role as a lock holder, with a record of the locks that it holds."""
 
-    __slots__ = ("_everyone", "_mutex", "ended", "held", "in_pool", "is_gone", "local_values")
+    __slots__ = ("_everyone", "_mutex", "ended", "held", "is_gone", "local_values")
 
     def __init__(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
         # Maps each lock's key to the acquisitions of that lock that have not been released yet, oldest first.
@@ -77,7 +77,6 @@ class LeaseHolder:
         # lost, the value is the lost lease.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        self.in_pool = False
         # For an asyncio task, a weak reference to an object whose `has_ended()` tells us whether the task has
         # finished. None for a thread.
         self.local_values: weakref.ref[Any] | None = None

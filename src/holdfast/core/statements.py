@@ -29,6 +29,8 @@ frame_at: Callable[[int], FrameType] = sys._getframe  # pyright: ignore[reportPr
 _BEFORE_WITH, _LOAD_SPECIAL, _SEND = (opmap.get(name) for name in ("BEFORE_WITH", "LOAD_SPECIAL", "SEND"))
 _AWAIT_ENTER = bytes((opmap["GET_AWAITABLE"], 1))
 _ENTER = ("__enter__", "__aenter__")
+_WRAPPERS = {*_ENTER, "__exit__", "__aexit__", "enter_context", "enter_async_context"}
+_LIBRARIES = ("holdfast.core.", "holdfast.sync.", "_pytest.fixtures")
 
 
 def _is_entering(frame: FrameType) -> bool:
@@ -59,6 +61,35 @@ def entering(frame: FrameType | None) -> list[Place]:
             break
         frame = caller
     return places
+
+
+def generators() -> list[Place]:
+    """Return the generator that asks for a lock, and then those that it runs in. Return none if a function asks.
+
+    A generator that serves as a context manager or as a fixture of pytest asks for the code that enters it.
+    """
+    frame: FrameType | None = frame_at(1)
+    found: list[Place] = []
+    while frame is not None:
+        if frame.f_code.co_flags & GENERATOR:
+            found.append((id(frame), frame.f_code))
+        elif _passes_on(frame):
+            found.clear()
+        else:
+            break
+        frame = frame.f_back
+    while found and frame is not None:
+        if frame.f_code.co_flags & GENERATOR:
+            found.append((id(frame), frame.f_code))
+        frame = frame.f_back
+    return found
+
+
+def _passes_on(frame: FrameType) -> bool:
+    """Return whether a lock that ``frame`` acquires is for its caller."""
+    if frame.f_code.co_name in _WRAPPERS:
+        return True
+    return frame.f_globals.get("__name__", "").startswith(_LIBRARIES) and not _is_entering(frame)
 
 
 def nearest(places: list[Place]) -> int | None:

@@ -9,6 +9,7 @@ import importlib
 import os
 from typing import Any, cast
 
+from .. import exits
 from ..contract import Engine, Scope
 from ..errors import Misuse, Unsupported, shown
 from ..messages import get_logger
@@ -104,6 +105,7 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
     ``scope`` says how widely the locks must be shared: within one "process", one "machine", or a "fleet" of machines.
     Raises `Unsupported` if the engine cannot share them that widely.
     """
+    exits.import_thread_pools()
     if target is None and "HOLDFAST_URL" not in os.environ and scope in (None, "machine", "process"):
         from .sqlite.engine import default_url
 

@@ -8,25 +8,29 @@ from __future__ import annotations
 
 import _thread
 import contextlib
+import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from inspect import getattr_static
 from typing import Any
 
 from ..clock import monotonic
 from ..contract import Engine, Request
 from ..core.claim_state import ClaimState
+from ..core.locks.lease import LeaseBase
 from ..core.renewal.releases import AT_ONCE
 from ..core.session import Session
 from ..errors import Misuse
 from ..exits import ThreadCallback
 from ..runtimes.threads import ThreadRuntime
+from ..thread_queue import is_background
 from . import open_sessions
 
 PATIENCE_S = 2.0
 """How long an ending process waits for the engine to confirm its releases. After that, the leases expire."""
 
 TELL_S = 1.0
-"""How long an ending process waits for `on_lost` callbacks. If they take longer, the leases are not released."""
+"""How long to wait for `on_lost` callbacks. If they take longer, an ending process does not release the leases."""
 
 WHY = "this process is ending"
 
@@ -36,23 +40,48 @@ def tell_holders() -> None:
 
     A session whose callbacks do not return in time is closed without releasing anything.
     """
+    for session in tell(open_sessions.current(), WHY, spared=threading.main_thread()):
+        session.renewer.closing = True
+
+
+def tell(sessions: list[Session], why: str, spared: threading.Thread | None = None) -> list[Session]:
+    """End the leases that other running threads hold, and call their `on_lost` callbacks.
+
+    Return the sessions whose callbacks have not returned in time.
+    """
+    watched = [(session, one) for session in sessions for one in list(session.claim_states.values()) if one.on_lost]
+    if not watched:
+        return []
+    others = {one for one in threading.enumerate() if one not in (threading.current_thread(), spared)}
+    passed_on = {id(lease._claim_state.on_lost) for lease in _leases_of(others)}  # pyright: ignore[reportPrivateUsage]
     waits: list[tuple[Session, _thread.LockType]] = []
-    for session in open_sessions.current():
-        for claim_state in list(session.claim_states.values()):
-            callbacks = [one for one in claim_state.on_lost if _has_to_be_told(one)]
-            if callbacks and not claim_state.ended:
-                claim_state.ended, claim_state.why, claim_state.on_lost = "lost", WHY, []
-                waits += [(session, _tell(session, callback)) for callback in callbacks]
+    for session, claim_state in watched:
+        callbacks = [
+            one
+            for one in claim_state.on_lost
+            if isinstance(one, ThreadCallback) and (one.thread in others or id(claim_state.on_lost) in passed_on)
+        ]
+        if callbacks and not claim_state.ended:
+            claim_state.ended, claim_state.why, claim_state.on_lost = "lost", why, []
+            waits += [(session, _tell(session, callback)) for callback in callbacks]
     until = monotonic() + TELL_S
-    for session, told in waits:
-        if not told.acquire(timeout=max(0.0, until - monotonic())):
-            session.renewer.closing = True
+    return [session for session, told in waits if not told.acquire(timeout=max(0.0, until - monotonic()))]
 
 
-def _has_to_be_told(callback: object) -> bool:
-    if not isinstance(callback, ThreadCallback) or callback.thread is threading.current_thread():
-        return False
-    return callback.thread is not threading.main_thread() and callback.thread in threading.enumerate()
+def _leases_of(threads: set[threading.Thread]) -> Iterator[LeaseBase]:
+    """Yield the leases that the running functions of ``threads`` name: as variables, or as attributes of ``self``."""
+    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]
+    for thread in threads:
+        frame = None if is_background(thread) else frames.get(thread.ident or 0)
+        while frame is not None:
+            values: list[Any] = []
+            with contextlib.suppress(Exception):  # the thread goes on running, and its objects may be of any kind
+                variables = dict(frame.f_locals)
+                values += variables.values()
+                values += map(frame.f_globals.get, frame.f_code.co_names)
+                values += [getattr_static(variables["self"], name, None) for name in frame.f_code.co_names]
+            yield from (one for one in values if issubclass(type(one), LeaseBase))
+            frame = frame.f_back
 
 
 def _tell(session: Session, callback: Callable[[], object]) -> _thread.LockType:

@@ -95,7 +95,10 @@ class ClientBase(pickling.OneInProcess):
             self._closed = True
             session, self._live = self._live, None
         if session is not None:
-            close_session(session)
+            try:
+                last_release.tell([session], "its client was closed")
+            finally:
+                close_session(session)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Support `pickle`: another process gets a client with the same settings. The leases stay with this client."""

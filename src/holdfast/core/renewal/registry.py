@@ -234,6 +234,9 @@ class ClaimRegistry(ABC):
     def end_and_release(self, claim_state: ClaimState, due: float, why: str = "") -> None:
         """End a removed claim as released, and release it at ``due``, even if an interrupt strikes in a hook."""
         try:
-            self.end(claim_state, "released", why)
+            if claim_state.ended == "lost":  # its holder was told so before the client began to close
+                self.end(claim_state, "lost", claim_state.why)
+            else:
+                self.end(claim_state, "released", why)
         finally:
             self.release_later(claim_state, due)
