@@ -190,7 +190,7 @@ def in_wrapper(lock: Any) -> Generator[Any]:
 
 
 @pytest.mark.parametrize("second", [*WAYS, in_wrapper])
-@pytest.mark.parametrize("first", [*WAYS, in_wrapper])
+@pytest.mark.parametrize("first", [in_block, in_lease, in_wrapper])
 def test_a_second_generator_waits_for_a_suspended_one(hf: sync.Client, first: Any, second: Any) -> None:
     lock = hf.lock("x", reentrant=True, timeout_s=0)
     for lease in first(lock):
@@ -225,6 +225,18 @@ def test_the_consumer_of_a_generator_and_the_generators_of_a_block_enter_again(h
     for way in (in_block, delegating):
         with ExitStack() as stack:
             assert [stack.enter_context(contextmanager(way)(lock))] == list(in_block(lock))
+
+
+def test_generators_that_only_acquire_for_their_caller_enter_again(hf: sync.Client) -> None:
+    locks = [hf.lock("x", reentrant=True, timeout_s=0)]
+
+    def acquire_all() -> Generator[Any]:
+        for lock in locks:
+            yield lock.acquire()
+
+    for lease in in_block(locks[0]):
+        assert tuple(lock.acquire() for lock in locks) == (lease,)
+    assert list(acquire_all()) == list(in_block(locks[0])) == [lease]
 
 
 @pytest.fixture

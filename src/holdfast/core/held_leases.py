@@ -155,7 +155,9 @@ class HeldLeases:
         origin = Origin(places)
         if self._is_only_thread is not None and not (statement is not None and statement.is_plain):
             origin.mark()
-            origin.generators = statements.generators()
+            # Only a `with` statement proves that its generator has not ended while the lock is held.
+            if places and (generators := statements.generators()) and generators[0] in places:
+                origin.generators = generators
         one.origin = origin
         if places and places[0][1].co_flags & GENERATOR:
             with self._mutex:

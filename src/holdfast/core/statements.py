@@ -71,7 +71,7 @@ def generators() -> list[Place]:
     frame: FrameType | None = frame_at(1)
     found: list[Place] = []
     while frame is not None:
-        if frame.f_code.co_flags & GENERATOR:
+        if frame.f_code.co_flags & GENERATOR and frame.f_code.co_name != "<genexpr>":
             found.append((id(frame), frame.f_code))
         elif _passes_on(frame):
             found.clear()
