@@ -79,7 +79,7 @@ def import_thread_pools() -> None:
     try:
         import_module("concurrent.futures.thread")
     except RuntimeError:
-        names = vars(threading)
+        names = threading.__dict__
         with _importing:
             register, names["_register_atexit"] = names["_register_atexit"], operator.call
             try:

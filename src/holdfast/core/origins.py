@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from types import FrameType
-from typing import Any
+from typing import cast
 
 from .statements import Place, frame_at, generators, nearest
 
@@ -132,6 +132,7 @@ def _job() -> weakref.ref[object] | None:
 
 
 def _request_in(frame: FrameType) -> object:
-    values: list[Any] = list(frame.f_locals.values())
-    environ: Any = next((one for one in values if type(one) is dict and "wsgi.version" in one), None)
-    return environ and environ.setdefault("holdfast.request", _Request())
+    for value in list(frame.f_locals.values()):
+        if type(value) is dict and "wsgi.version" in value:
+            return cast("dict[str, object]", value).setdefault("holdfast.request", _Request())
+    return None
