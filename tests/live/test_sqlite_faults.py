@@ -20,8 +20,11 @@ from client_control import set_patience
 from observer import Observer
 from peer import Peer
 
+import holdfast
 from holdfast import LeaseLost, StaleToken, Unavailable
+from holdfast.engines.sqlite import listener
 from holdfast.lab.servers import eventually
+from holdfast.runtimes.threads import drive
 
 pytestmark = pytest.mark.live
 
@@ -91,6 +94,39 @@ def test_the_next_is_in_at_once_after_the_holder_was_killed(
             took_ms.append((entered_at - killed_at) * 1000)
     record_property("killed_to_entered_ms", round(median(took_ms), 1))
     print(f"killed to entered: median {median(took_ms):.1f} ms, most {max(took_ms):.1f} ms")
+
+
+def test_a_death_is_noticed_although_the_idle_background_thread_wakes_late(
+    sqlite_url: str, view: Observer, start_peer: StartPeer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If a waiter takes the datagram that woke that thread, the kernel puts the thread back to sleep."""
+    real, is_idle = listener._wait_function, threading.Event()
+
+    def late(receiver):
+        wait = real(receiver)
+
+        def wait_and_wake_late(timeout_s):
+            while timeout_s is None:
+                is_idle.set()
+                wait(None)
+                time.sleep(0.3)
+                if wait(0):
+                    return True
+            return wait(timeout_s)
+
+        return wait_and_wake_late
+
+    monkeypatch.setattr(listener, "_wait_function", late)
+    holder = start_peer(sqlite_url)
+    holder.do("acquire", "x", 600.0)
+    with ThreadPoolExecutor(1) as pool, holdfast.connect(sqlite_url) as client:
+        drive(client.session.listen())
+        assert is_idle.wait(60)
+        next_one = pool.submit(client.lock("x", ttl_s=600).acquire)
+        eventually(lambda: view.waiters("x"))
+        time.sleep(0.5)
+        holder.signal(signal.SIGKILL)
+        assert next_one.result(60).is_held
 
 
 def test_a_killed_waiter_is_passed_over(

@@ -149,7 +149,7 @@ class SignalListener:
     def begin(self, reader: object) -> bool:
         """Make the calling thread, identified by ``reader``, read the socket while it waits.
 
-        Return False if the socket is not open, or if an event loop or another waiting thread reads it.
+        Return False if the socket is not open, or if an event loop or another thread reads it.
         """
         if self._socket is None or self._read_by_loop is not None:
             return False
@@ -158,6 +158,10 @@ class SignalListener:
         if self._reader is not None and self._reader_thread != thread:
             return False
         self._reader, self._reader_thread = reader, thread
+        if self._paused:
+            # The background thread sleeps on the socket. A reader could take the datagram that is to restart its ticks.
+            self.end(reader)
+            return False
         return True
 
     def end(self, reader: object) -> None:
