@@ -4,9 +4,10 @@ They have the same methods as the tutorial versions.
 
 from __future__ import annotations
 
+import sys
 import threading
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -107,8 +108,9 @@ class DistributedLock:
 class _SharedClient(Client):
     """A client that is closed when the last `DistributedLock` that uses it is garbage-collected."""
 
-    def __del__(self) -> None:
-        self.close()
+    def __del__(self, _is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if not _is_finalizing():  # by then all clients are closed, and the modules may be gone
+            self.close()
 
 
 _clients: weakref.WeakValueDictionary[str | int, _SharedClient] = weakref.WeakValueDictionary()
