@@ -54,8 +54,10 @@ def surely_waited(
     # A rival in both snapshots was there at the eviction. In a fair queue every earlier claim is a rival; otherwise
     # only holders are.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
-    still = {one.id for one in after if fair or one.admitted}
-    return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
+    still = {one.id: one.token for one in after if fair or one.admitted}
+    # A rival with another token has expired in between, and entered again.
+    rivals = [one for one in ahead if still.get(one.id) == one.token and (fair or one.admitted)]
+    return sum(one.weight for one in rivals) + claim.weight > capacity
 
 
 def _evictions(events: list[Event]) -> Iterator[Event]:
