@@ -301,7 +301,8 @@ async def increment(host: Host, cell: OpenedCell) -> bool:
     """
     opening = cell.opening
     id, value = host.new_id(), int(opening.value or b"0") + 1
-    host.note("call", id=id, op="put", key=opening.cell, under=cell.call, value=value, expects=opening.version)
+    expects = {} if opening.pending else {"expects": opening.version}  # a pending put is sent first
+    host.note("call", id=id, op="put", key=opening.cell, under=cell.call, value=value, **expects)
     try:
         await cells.put(host.session, opening, b"%d" % value, ())
     except StaleToken as refused:

@@ -38,7 +38,8 @@ def test_the_check_finds_each_way_to_the_global_generator():
 
 
 def test_no_module_uses_the_global_generator():
-    found = {str(file): uses_of_the_global_generator(file.read_text()) for file in ROOT.rglob("*.py")}
+    sources = {str(file): file.read_text() for file in ROOT.rglob("*.py")}
+    found = {file: uses_of_the_global_generator(text) for file, text in sources.items() if "random" in text}
     assert {file: lines for file, lines in found.items() if lines} == {}
 
 
