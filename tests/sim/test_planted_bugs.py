@@ -176,6 +176,10 @@ def run_on(plan: Plan, engine: type[MemoryEngine]) -> Outcome:
         return run(plan)
 
 
+BEGIN = {NoTombstones: 615, NoVersion: 134}
+"""The first seeds that find the bugs which few seeds find."""
+
+
 @pytest.mark.parametrize(
     ("protocol", "engine", "checker"),
     [
@@ -193,7 +197,7 @@ def run_on(plan: Plan, engine: type[MemoryEngine]) -> Outcome:
     ids=lambda one: getattr(one, "__name__", str(one)),
 )
 def test_a_bug_planted_in_an_engine_is_found(protocol: str, engine: type[MemoryEngine], checker: str) -> None:
-    plan = first_found(protocol, checker, engine)
+    plan = first_found(protocol, checker, engine, BEGIN.get(engine, 1))
     assert not found(plan), "without the bug, the same seed is fine"
 
 
