@@ -45,6 +45,7 @@ class StoreNodes(Backend):
     * ``long bounce``, ``long halt``, ``long part``: an outage that is measured in graces. It is skipped unless all
       nodes are well.
     * ``long twins``: two nodes are cut off at once, at a moment at which no node has missed a write.
+    * ``long blackout``: one node is cut off and misses writes, then all others are cut off, and all return together.
     """
 
     name = "store"
@@ -106,6 +107,8 @@ class StoreNodes(Backend):
                 return self.broken(number, fault._replace(kind=fault.kind[5:])) if self.is_whole else None
             case "long twins":
                 return self._two_cut_off(number)
+            case "long blackout":
+                return self._all_cut_off(number, fault) if self.is_whole else None
             case "bounce" | "wipe":
                 return self._stop(server, wipe=fault.kind == "wipe")
             case "amnesia":
@@ -137,6 +140,15 @@ class StoreNodes(Backend):
                 return server.clock.mend
             case _:
                 return None
+
+    def _all_cut_off(self, number: int, fault: Fault) -> Callable[[], object]:
+        scheduler, ways = self.environment.scheduler, self.environment.request_routes
+        every = [routes[at] for routes in ways for at in range(len(self.servers))]
+        heal = _made_lossy(every)
+        heal()
+        _made_lossy([routes[number] for routes in ways])
+        scheduler.at(scheduler.now + fault.for_s / 6, None, _made_lossy, every)
+        return heal
 
     def _two_cut_off(self, number: int) -> Callable[[], object] | None:
         map = self.map_cell.map

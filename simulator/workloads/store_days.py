@@ -1,7 +1,7 @@
 """Workloads in which a store outlives its tombstones: keys are deleted, expire and return, while nodes are away.
 
 Times are measured in graces. The faults stay within what the store assumes: one node at a time loses its data or is
-away for long, and two are away only if neither has missed a deletion before.
+away for long. Two are away only if neither has missed a deletion before, or in a blackout of all nodes.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from .stores import WITHIN_S, Store, change_nodes, client_of, compare_and_set, n
 KEYS = "klmnpqrs"
 GRACE = "store.data.record.GRACE_MS"
 OUTAGES = ("long bounce", "long bounce", "long halt", "long part", "long twins")
+BLACKOUT = "long blackout"
 LOSES_DATA = ("bounce", "wipe", "turn")
 FILL_S = 30.0
 ALL_LARGE = (("store.data.record.SMALL_BYTES", 0), ("lua.SMALL", 0))
@@ -51,6 +52,8 @@ class StoreHours(Store):
         grace_s = random.choice(cls.graces_s)
         lasts_s = cls.graces * grace_s
         outages = list(_outages(random, plan.nodes, grace_s, lasts_s))
+        if plan.seed % 3 == 1:
+            outages = [one._replace(kind=BLACKOUT) if one.for_s > grace_s else one for one in outages]
         faults = list(outages)
         for fault in plan.faults:
             # A client learns most about a node that returns, so half of the faults come just then.
@@ -77,7 +80,7 @@ class StoreHours(Store):
         """Work until the run is over, and read all keys as soon as a node has returned."""
         plan, scheduler, random = host.plan, host.environment.scheduler, host.random
         grace_s = grace_of(plan)
-        returns = [fault.until for fault in plan.faults if fault.kind in OUTAGES]
+        returns = [fault.until for fault in plan.faults if fault.kind in (*OUTAGES, BLACKOUT)]
         while scheduler.now < max(self.graces * grace_s, plan.calm_at):
             pause_s = random.random() * self.pause_graces * grace_s
             next_s = min((at - scheduler.now for at in returns if at > scheduler.now), default=pause_s)

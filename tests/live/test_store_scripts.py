@@ -15,7 +15,7 @@ from holdfast.engines.redis.target import target_at
 from holdfast.errors import Misuse
 from holdfast.store.data import marker as markers
 from holdfast.store.data.beat import NodeBeat
-from holdfast.store.data.record import MOST, NONE, Record, RecordKey, WriteStamp
+from holdfast.store.data.record import HELD_MS, MOST, NONE, Record, RecordKey, WriteStamp
 from holdfast.store.data.requests import (
     UNKNOWN_NODE,
     ChangeState,
@@ -236,7 +236,7 @@ def test_single_values_are_written_by_the_same_rules_as_others(node: RedisNode) 
         assert node.do(write) == reference.do(write), f"step {step}: {write}"
         (record,) = node.do(ReadRecords([key])).records
         assert [record] == reference.do(ReadRecords([key])).records, f"step {step}: {write}"
-        kept_until_ms = record.kept_until_ms(now_ms())
+        kept_until_ms = record.kept_until_ms(now_ms(), now_ms())
         left_ms = node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:".encode() + key.key)
         assert abs(now_ms() + left_ms - kept_until_ms) < HOUR_MS / 6 if kept_until_ms else left_ms == -1
 
@@ -257,7 +257,7 @@ def test_what_was_deleted_is_kept_for_an_hour_however_wrong_a_clients_clock_and_
         )
         prefix = f"holdfast:store:{NAME}:".encode()
         assert node.raw(b"PTTL", prefix + b"0001:live") == -1
-        assert HOUR_MS - 60_000 < node.raw(b"PTTL", prefix + b"0002:gone") <= HOUR_MS
+        assert HOUR_MS - 60_000 < node.raw(b"PTTL", prefix + b"0002:gone") - HELD_MS <= HOUR_MS
     assert list(all_of(node, ScanRecords(0, 100))) == [live], "nobody is told of what is so old"
     for renews in (False, True):
         node.raw(b"PEXPIRE", prefix + b"0002:gone", b"600000")
@@ -268,6 +268,38 @@ def test_what_was_deleted_is_kept_for_an_hour_however_wrong_a_clients_clock_and_
         )
     node.do(WriteRecords(origin, [(gone, Record(WriteStamp(0, 2, 1), b"again"))]))
     assert node.raw(b"PTTL", prefix + b"0002:gone") == -1, "a value that is written again does not go with the old one"
+
+
+@pytest.mark.parametrize("by", ["repair", "full node"])
+def test_a_tombstone_is_purged_after_its_grace_only_by_a_repair_or_a_full_node(node: RedisNode, by: str) -> None:
+    origin, prefix = RequestOrigin("mine", 1), f"holdfast:store:{NAME}:0001:".encode()
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    ended_ms, stamp = now_ms() - 2 * HOUR_MS, WriteStamp(0, 1, 1)
+    keys = [RecordKey(1, key) for key in (b"due", b"late copy", b"live")]
+    written = [Record(stamp, None, ended_ms), Record(stamp, None, ended_ms), Record(stamp, b"v")]
+    node.do(WriteRecords(origin, list(zip(keys, written, strict=True))))
+    node.raw(b"PEXPIRE", prefix + b"due", b"%d" % (HELD_MS - HOUR_MS))
+    node.do(ProbeNode(origin))
+    node.do(SumRecords(0, 100, purges_before_ms=ended_ms))
+    assert node.do(ReadRecords(keys)).records == written
+    if by == "repair":
+        node.do(SumRecords(0, 100, purges_before_ms=ended_ms + 1))
+    else:
+        node.raw(b"CONFIG", b"SET", b"maxmemory", b"1")
+        try:
+            node.do(ProbeNode(origin))
+            assert node.raw(b"EXISTS", f"holdfast:store:{NAME}:swept".encode())
+        finally:
+            node.raw(b"CONFIG", b"SET", b"maxmemory", b"0")
+    assert node.do(ReadRecords(keys)).records == [Record(NONE, None), *written[1:]]
+
+
+def test_a_node_that_nobody_repairs_keeps_a_tombstone_only_for_the_grace(node: RedisNode) -> None:
+    origin = RequestOrigin("mine", 1)
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    node.do(ChangeState(origin, "one", markers.SERVING, age_ms=HOUR_MS))
+    node.do(WriteRecords(origin, [(RecordKey(1, b"k"), Record(WriteStamp(0, 1, 1), None, now_ms()))]))
+    assert 0 < node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:k".encode()) <= HOUR_MS
 
 
 def test_a_full_node_frees_expired_values_and_keeps_their_tombstones(node: RedisNode) -> None:

@@ -91,7 +91,11 @@ def only_the_maintainer_judges_ages(patch: pytest.MonkeyPatch) -> None:
 
 
 def tombstones_go_while_no_repair_is_complete(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(copying, "SumRecords", lambda cursor, limit, renews: SumRecords(cursor, limit))
+    patch.setattr(copying, "SumRecords", lambda cursor, limit, *_: SumRecords(cursor, limit, False, record.MOST))
+
+
+def time_alone_purges_tombstones(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(record, "HELD_MS", 0)
 
 
 def all_writers_draw_the_same_id(patch: pytest.MonkeyPatch) -> None:
@@ -150,6 +154,7 @@ def test_what_nodes_forgot_or_refused_and_nobody_noticed_is_found(
         (the_token_of_an_old_tombstone_wins, "store-days", 16),
         (only_the_maintainer_judges_ages, "store-days", 2),
         (tombstones_go_while_no_repair_is_complete, "store-days", 40),
+        (time_alone_purges_tombstones, "store-days", 4),
         (all_writers_draw_the_same_id, "strict-counter", 4),
     ],
     ids=lambda one: getattr(one, "__name__", None),

@@ -198,6 +198,34 @@ def test_an_outdated_node_waits_for_a_silent_one_or_for_the_operator(returns: bo
     assert store.program.get() == (None if returns else b"5")
 
 
+@pytest.mark.parametrize("expires", [False, True])
+@pytest.mark.parametrize("late", ["none", "first", "last"])
+def test_a_deletion_that_a_node_missed_outlasts_hours_without_any_repair(late: str, expires: bool) -> None:
+    store = Store()
+    store.program.call("set", b"old", None)
+    store.nodes.down = {store.first}
+    store.program.call(*(("set", bytes(1000), 60.0) if expires else ("delete",)))
+    store.nodes.now_s += 120
+    for name in store.map.servers:
+        store.nodes.node_at(name).free_expired()
+    store.nodes.now_s += 48 * GRACE_S
+    store.nodes.down = {getattr(store, late, "")}
+    assert Program(store.nodes, store.map, 2).listed() == []
+    store.repair()
+    store.nodes.down = set()
+    assert Program(store.nodes, store.map, 3).get() is None
+    store.live(1.3)
+    assert [store.nodes.boxes[name].count("records") for name in "abc"] == [0, 0, 0]
+
+
+def test_a_store_that_nobody_repairs_purges_its_tombstones_after_the_grace() -> None:
+    store = Store()
+    store.nodes.now_s += GRACE_S
+    store.program.call("delete")
+    store.nodes.now_s += GRACE_S + 1
+    assert [store.nodes.record(name, store.map, "k").stamp.counter for name in "abc"] == [0, 0, 0]
+
+
 def when(store: Store, kind: type, then: Callable[[], object], name: str = "") -> None:
     """Call ``then`` once, before a node gets the next request of this kind."""
 

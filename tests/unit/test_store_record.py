@@ -112,10 +112,12 @@ def test_a_promise_goes_above_all_that_stands() -> None:
 
 def test_what_is_gone_is_kept_for_the_grace_and_what_lives_for_ever() -> None:
     now_ms = 10 * GRACE_MS
-    assert Record(WriteStamp(0, 1, 1), b"v").kept_until_ms(now_ms) == 0
-    assert Record(WriteStamp(0, 1, 1), None, now_ms).kept_until_ms(now_ms) == now_ms + GRACE_MS
-    assert Record(NONE, None, 0, WriteStamp(0, 1, 1)).kept_until_ms(now_ms) == now_ms + GRACE_MS
-    assert Record(WriteStamp(0, 1, 1), b"v", now_ms + 5).kept_until_ms(now_ms) == now_ms + 5 + GRACE_MS
+    assert Record(WriteStamp(0, 1, 1), b"v").kept_until_ms(now_ms, now_ms - GRACE_MS) == 0
+    assert Record(WriteStamp(0, 1, 1), None, now_ms).kept_until_ms(now_ms, now_ms - GRACE_MS) == now_ms + GRACE_MS
+    assert Record(NONE, None, 0, WriteStamp(0, 1, 1)).kept_until_ms(now_ms, now_ms - GRACE_MS) == now_ms + GRACE_MS
+    assert (
+        Record(WriteStamp(0, 1, 1), b"v", now_ms + 5).kept_until_ms(now_ms, now_ms - GRACE_MS) == now_ms + 5 + GRACE_MS
+    )
     assert not Record(WriteStamp(0, 1, 1), None, now_ms - GRACE_MS + 1).is_overdue(now_ms)
     assert Record(WriteStamp(0, 1, 1), None, now_ms - GRACE_MS).is_overdue(now_ms)
     assert not Record(WriteStamp(0, 1, 1), b"v").is_overdue(now_ms)

@@ -106,6 +106,10 @@ class SqliteKeyValues(ProcessConnection):
         expired = "SELECT number FROM kept WHERE until_ms > 0 AND until_ms <= ? LIMIT ?"
         self._connected.execute(f"DELETE FROM kept WHERE number IN ({expired})", (self.now_ms(), EXPIRED_PER_PUT))
 
+    def until_ms(self, space: str, key: bytes) -> int:
+        """Return when a key that exists expires, or 0 for never."""
+        return int(self._run("SELECT until_ms FROM kept WHERE space = ? AND key = ?", space, key).fetchone()[0])
+
     def drop(self, space: str, key: bytes) -> None:
         self._run("DELETE FROM kept WHERE space = ? AND key = ?", space, key)
 

@@ -44,6 +44,11 @@ GRACE_MS = 3_600_000
 deletion, so that an old copy cannot bring the key back.
 """
 
+HELD_MS = 30 * 24 * 3_600_000
+"""For how long after its grace a tombstone waits for a repair to purge it. Time alone must not purge it, since hours in
+which the nodes are off or idle bring the deletion to no node that missed it.
+"""
+
 FREED_AFTER_MS = 1000
 """How long an expired value stays whole, since the clients' estimates of the nodes' time differ a little."""
 
@@ -144,13 +149,17 @@ class Record(NamedTuple):
         # A tombstone (the record of a deleted key) is returned unchanged.
         return self if self.value is None else self._replace(value=b"")
 
-    def kept_until_ms(self, now_ms: int) -> int:
-        """Return when a server may delete this record, in milliseconds since 1970 (0 for never)."""
+    def kept_until_ms(self, now_ms: int, compared_ms: int) -> int:
+        """Return when a node that was last compared at ``compared_ms`` drops this record by itself (0 for never).
+
+        A node that nobody repairs does not wait for a repair, or it would fill up with tombstones.
+        """
         # Keep expired values and tombstones for a grace period. Never start that period in the past, because
         # `expires_ms` may come from a client whose clock is behind.
         if not self.expires_ms and self.value is not None:
             return 0
-        return max(self.expires_ms, now_ms) + GRACE_MS
+        is_held = self.expires_ms > 0 and now_ms - compared_ms <= GRACE_MS // 2
+        return max(self.expires_ms, now_ms) + GRACE_MS + (HELD_MS if is_held else 0)
 
     def freed_at_ms(self, now_ms: int) -> int:
         """Return when a node whose clock shows ``now_ms`` may replace this expiring value by a tombstone.

@@ -285,6 +285,8 @@ class SumRecords(NamedTuple):
     limit: int
     # Whether the node gives each deleted or expired record on the page a new grace.
     renews: bool = False
+    # Otherwise it purges the records that ended before this time, if their grace is over.
+    purges_before_ms: int = 0
 
 
 class SumReply(NamedTuple):

@@ -9,6 +9,7 @@ from functools import partial
 from ...errors import Unavailable
 from ...messages import get_logger
 from ..data.marker import RETURNED, SERVING
+from ..data.record import GRACE_MS
 from ..data.requests import Operation, SumRecords, SumReply
 from ..transport.node_health import PROBE_S
 from .access import RepairCounts, StoreAccess, all_pages
@@ -121,11 +122,13 @@ class NodeCopier:
         return reply is None or reply.process != self._replies[name].process
 
     async def _sums(self, name: str, *, renews: bool) -> Mapping[int, int]:
-        """Return the checksum of each partition on the node ``name``."""
+        """Return the checksum of each partition on the node ``name``, which renews or purges its tombstones."""
         sums: defaultdict[int, int] = defaultdict(int)
+        # Any node that missed a deletion of before this time lags behind this one, with a margin for the clocks.
+        purges_before_ms = max(0, self._before.markers[name].compared_ms - GRACE_MS * 3 // 4)
 
         def add_page(cursor: int) -> Operation[CopyPage]:
-            reply: SumReply = yield from send(name, SumRecords(cursor, PAGE, renews))
+            reply: SumReply = yield from send(name, SumRecords(cursor, PAGE, renews, purges_before_ms))
             for partition, part in reply.sums.items():
                 sums[partition] = (sums[partition] + part) % (1 << 48)
             return CopyPage(reply.cursor, 0)

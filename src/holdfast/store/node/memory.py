@@ -38,6 +38,9 @@ class MemoryKeyValues:
             self._last_number += 1
         rows[key] = (self._last_number if found is None else found[0], value, until_ms)
 
+    def until_ms(self, space: str, key: bytes) -> int:
+        return self._spaces[space][key][2]
+
     def drop(self, space: str, key: bytes) -> None:
         rows = self._spaces.get(space, {})
         rows.pop(key, None)

@@ -22,6 +22,7 @@ from ..data.record import (
     FENCED,
     GRACE_MS,
     HEAD_BYTES,
+    HELD_MS,
     KEPT,
     NONE,
     SMALL_BYTES,
@@ -96,6 +97,10 @@ class KeyValues(Protocol):
         """
         ...
 
+    def until_ms(self, space: str, key: bytes) -> int:
+        """Return when a key that exists expires, or 0 for never."""
+        ...
+
     def drop(self, space: str, key: bytes) -> None:
         """Delete a key, if it exists."""
         ...
@@ -149,7 +154,7 @@ class StoreNode:
             data = storage.get(RECORDS, name) or b""
             record = records.unpack(data[:HEAD_BYTES])
             if len(data) > SMALL_BYTES and record.value is not None and record.value_at(now_ms) is None:
-                storage.put(RECORDS, name, record._replace(value=None).pack(), record.expires_ms + GRACE_MS)
+                storage.put(RECORDS, name, record._replace(value=None).pack(), storage.until_ms(RECORDS, name))
 
     # The following methods handle requests to read and write records, which are the stored values with their versions.
 
@@ -178,7 +183,7 @@ class StoreNode:
             old = self._record(key)
             outcome, record = records.accept(old, new)
             if record is not old:
-                self._write(key, record)
+                self._write(key, record, marker)
             outcomes.append(outcome)
             highest.append(None if outcome == KEPT else record.highest)
         return WriteReply(marker.state, outcomes, highest)
@@ -190,7 +195,7 @@ class StoreNode:
         old = self._record(request.key)
         outcome, record = records.promise(old, request.fence)
         if record is not old:
-            self._write(request.key, record)
+            self._write(request.key, record, marker)
         elif outcome == FENCED:
             record = record.without_value()
         return FenceReply(marker.state, outcome, record, marker.compared_ms)
@@ -294,11 +299,18 @@ class StoreNode:
         return page._replace(records=[found for found in page.records if found[0].key.startswith(request.prefix)])
 
     def _sum_records(self, request: SumRecords) -> SumReply:
-        if request.renews:
-            now_ms = self._now_ms()
-            for name, data in list(self._storage.scan(RECORDS, request.cursor, request.limit)[1]):
-                if 0 < records.unpack(data[:HEAD_BYTES]).expires_ms < now_ms - GRACE_MS // 4:
-                    self._storage.put(RECORDS, name, data, now_ms + GRACE_MS)
+        storage, now_ms = self._storage, self._now_ms()
+        for name, data in list(storage.scan(RECORDS, request.cursor, request.limit)[1]):
+            head = records.unpack(data[:HEAD_BYTES])
+            if request.renews:
+                if 0 < head.expires_ms < now_ms - GRACE_MS // 4:
+                    storage.put(RECORDS, name, data, now_ms + GRACE_MS + HELD_MS)
+            elif (
+                head.is_overdue(now_ms)
+                and head.expires_ms < request.purges_before_ms
+                and storage.until_ms(RECORDS, name) <= now_ms + HELD_MS
+            ):
+                storage.drop(RECORDS, name)
         cursor, found = self._page(RECORDS, request.cursor, request.limit, HEAD_BYTES)
         sums: dict[int, int] = {}
         for (partition, key), head in found:
@@ -352,14 +364,15 @@ class StoreNode:
     def _record(self, key: RecordKey) -> Record:
         return records.unpack(self._storage.get(RECORDS, stored_key(key)))
 
-    def _write(self, key: RecordKey, record: Record) -> None:
+    def _write(self, key: RecordKey, record: Record, marker: NodeMarker) -> None:
         name, data, now_ms = stored_key(key), record.pack(), self._now_ms()
         is_listed = record.value is not None and record.expires_ms > 0 and len(data) > SMALL_BYTES
         if is_listed:
             self.free_expired(4)
-        self._storage.put(RECORDS, name, data, record.kept_until_ms(now_ms))
+        until_ms = record.kept_until_ms(now_ms, marker.compared_ms)
+        self._storage.put(RECORDS, name, data, until_ms)
         if is_listed:
-            self._storage.put(EXPIRING, name, b"%d" % record.freed_at_ms(now_ms), record.kept_until_ms(now_ms))
+            self._storage.put(EXPIRING, name, b"%d" % record.freed_at_ms(now_ms), until_ms)
 
     def _page(self, space: str, cursor: int, limit: int, size: int | None) -> ScanReply:
         cursor, found = self._storage.scan(space, cursor, limit)

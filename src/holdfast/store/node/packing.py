@@ -247,10 +247,10 @@ def _scan(
     parse: Callable[[Any], Any],
     *,
     begins: bytes = b"",
-    renews: bool = False,
+    more: tuple[bytes, bytes] = (b"0", b"0"),
 ) -> PackedRequest:
     pattern = b"%b%b:%b*" % (literal_pattern(prefix), b"[0-9a-f]" * 4, literal_pattern(begins))
-    args = (b"%d" % cursor, b"%d" % limit, pattern, b"%d" % len(prefix), b"%d" % size, b"%d" % renews)
+    args = (b"%d" % cursor, b"%d" % limit, pattern, b"%d" % len(prefix), b"%d" % size, *more)
     return _script_call(script, (), args, parse)
 
 
@@ -270,9 +270,8 @@ def _parse_page(reply: Any) -> ScanReply:
 
 
 def _sum_records(prefix: bytes, request: SumRecords) -> PackedRequest:
-    return _scan(
-        scripts.SUM_RECORDS, prefix, request.cursor, request.limit, HEAD_BYTES, _parse_sums, renews=request.renews
-    )
+    more = (b"%d" % request.renews, b"%d" % request.purges_before_ms)
+    return _scan(scripts.SUM_RECORDS, prefix, request.cursor, request.limit, HEAD_BYTES, _parse_sums, more=more)
 
 
 def _parse_sums(reply: Any) -> SumReply:

@@ -12,6 +12,7 @@ prefix comes one of these:
 - ``hints:NODE``: a Redis hash of writes that the server NODE missed, kept here for later delivery.
 - ``hinted``: the set of servers for which such writes are kept.
 - ``turn:00ff:KEY``: the queue of clients waiting to update a key. Each entry has a client ID and an expiry time.
+- ``swept``: where the probes of a full server go on looking for tombstones to purge.
 - ``none``: a key that never exists. The health check uses it to test whether the server accepts writes.
 
 The connection appends the Redis server's run ID to the arguments of every script.
@@ -29,6 +30,7 @@ from ..data.requests import MOST_HINTS, MOST_TURNS
 _NUMBERS = (
     f"local LAYOUT, RECORDS, HEAD = '{marker.LAYOUT.decode()}', {record.LAYOUT}, {record.HEAD_BYTES}\n"
     f"local MOST_HINTS, MOST_TURNS = {MOST_HINTS}, {MOST_TURNS}\n"
+    f"local HELD = {record.HELD_MS}\n"
     f"local GRACE = {record.GRACE_MS}\nlocal SMALL = {record.SMALL_BYTES}\nlocal FREED_AFTER = {record.FREED_AFTER_MS}"
 )
 
@@ -54,19 +56,23 @@ local function free_expired(prefix, now, most)
 end
 
 -- Store a value that expires, or a tombstone. It is kept for another GRACE ms, so that all replicas learn of it.
--- `freed` is `Record.freed_at_ms`. For caches, see `WriteRecords.is_cache`.
+-- `held` is as in `Record.kept_until_ms`, and `freed` is `Record.freed_at_ms`.
+-- For caches, see `WriteRecords.is_cache`.
 local function write_ending(key, data)
   local call, time = redis.call, redis.call('TIME')
   local now, prefix = time[1] * 1000 + math.floor(time[2] / 1000), string.sub(KEYS[1], 1, -5)
   local flags, _, counter, writer, expires = struct.unpack('>BI8I8I8I8', data, 2)
   local index, name = prefix .. 'expiring', string.sub(key, #prefix + 1)
   local keep_ms = math.max(expires - now, 0) + GRACE
+  local compared = tonumber(string.match(call('GET', KEYS[1]), ' (%d+)$'))
+  local held = expires > 0 and now - compared <= GRACE / 2 and HELD or 0
   if flags % 2 == 1 then
     call('DEL', key) -- after a DEL, a server that is out of memory accepts the SET as well
     redis.pcall('ZREM', index, name)
-    return call('SET', key, data, 'PX', string.format('%.0f', keep_ms))
+    return call('SET', key, data, 'PX', string.format('%.0f', keep_ms + held))
   end
   local freed = expires + math.max(0, math.min(GRACE, now - math.floor(counter / 1000))) + FREED_AFTER
+  if ARGV[#ARGV - 1] ~= 'cache' then keep_ms = keep_ms + held end
   local former_ms = ARGV[#ARGV - 1] == 'cache' and call('PTTL', key) or -1 -- -1 is for ever, and -2 for no key
   if former_ms ~= -1 then keep_ms = math.min(keep_ms, math.max(former_ms, freed - now, FREED_AFTER)) end
   local is_listed = #data > SMALL and now + keep_ms > freed + FREED_AFTER
@@ -170,6 +176,11 @@ local function write(key, data)
   else
     call('SET', key, data)
   end
+end
+
+-- Purge a record that ended before the time `before`, unless a late copy or a renewal has prolonged its grace.
+local function purge(key, expires, before)
+  if expires > 0 and expires < before and call('PTTL', key) <= HELD then redis.pcall('DEL', key) end
 end
 
 local function head_of(key)
@@ -365,6 +376,18 @@ PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''
 free_expired(string.sub(KEYS[1], 1, -5), milliseconds(), 1000)
+if string.find(refuses, 'OOM') then -- a full server is not repaired, so it has to purge by time alone
+  local prefix, overdue = string.sub(KEYS[1], 1, -5), milliseconds() - GRACE
+  local page = call('SCAN', call('GET', prefix .. 'swept') or 0, 'COUNT', 1000)
+  for _, key in ipairs(page[2]) do
+    if string.sub(key, 1, #prefix) == prefix and string.find(key, '^%x%x%x%x:', #prefix + 1) then
+      local head = head_of(key)
+      if not other_layout(head) then purge(key, unpack('>I8', head, 27), overdue) end
+    end
+  end
+  redis.pcall('DEL', prefix .. 'swept') -- after a DEL, a server that is out of memory accepts the SET as well
+  redis.pcall('SET', prefix .. 'swept', page[1], 'PX', GRACE)
+end
 local marker = call('GET', KEYS[1]) or ''
 local info = (marker == '' or run == 'synced') and redis.pcall('INFO', 'server')
 if type(info) ~= 'string' then info = '' end
@@ -434,17 +457,22 @@ return 1
 
 # This Lua fragment reads one page of a store's records with SCAN. Its arguments are the cursor, the page size, a
 # pattern that matches the records' Redis keys, the length of these keys' common prefix, how many bytes of each
-# record to read (0 for all), and 1 to renew the grace of tombstones.
+# record to read (0 for all), 1 to renew the grace of tombstones, and `SumRecords.purges_before_ms`.
 _SCAN = r"""
 local page = call('SCAN', ARGV[1], 'MATCH', ARGV[3], 'COUNT', ARGV[2])
 local from, last = tonumber(ARGV[4]) + 1, tonumber(ARGV[5]) - 1
 local overdue = milliseconds() - GRACE
+local purges_before = math.min(overdue + 1, tonumber(ARGV[7]))
 
 local function read(key)
   local data = call('GETRANGE', key, 0, last)
   if data == '' then return nil end
   local expires = unpack('>I8', data, 27)
-  if ARGV[6] == '1' and expires > 0 and expires < overdue + GRACE * 0.75 then call('PEXPIRE', key, GRACE) end
+  if ARGV[6] ~= '1' then
+    purge(key, expires, purges_before)
+  elseif expires > 0 and expires < overdue + GRACE * 0.75 then
+    call('PEXPIRE', key, string.format('%.0f', GRACE + HELD))
+  end
   return not (expires > 0 and expires <= overdue) and data
 end
 """

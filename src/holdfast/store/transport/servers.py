@@ -200,7 +200,9 @@ class FileNode:
         return replies
 
     def _execute(self, request: NodeRequest) -> Any:
-        writes = request.renews if isinstance(request, SumRecords) else type(request) not in READS
+        writes = type(request) not in READS
+        if isinstance(request, SumRecords):
+            writes = request.renews or request.purges_before_ms > 0
         with self.storage.transaction(writes=writes):
             return self._node.do(request)
 
