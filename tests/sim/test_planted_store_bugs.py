@@ -150,11 +150,11 @@ def test_what_nodes_forgot_or_refused_and_nobody_noticed_is_found(
 @pytest.mark.parametrize(
     ("plant", "protocol", "first"),
     [
-        (counters_start_again_after_a_purge, "store-days", 27),
-        (the_token_of_an_old_tombstone_wins, "store-days", 16),
-        (only_the_maintainer_judges_ages, "store-days", 2),
-        (tombstones_go_while_no_repair_is_complete, "store-days", 40),
-        (time_alone_purges_tombstones, "store-days", 4),
+        (counters_start_again_after_a_purge, "store-days", 29),
+        (the_token_of_an_old_tombstone_wins, "store-days", 26),
+        (only_the_maintainer_judges_ages, "store-days", 14),
+        (tombstones_go_while_no_repair_is_complete, "store-days", 55),
+        (time_alone_purges_tombstones, "store-days", 13),
         (all_writers_draw_the_same_id, "strict-counter", 4),
     ],
     ids=lambda one: getattr(one, "__name__", None),

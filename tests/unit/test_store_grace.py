@@ -14,11 +14,12 @@ from holdfast.store.client.operations import StoreOperations
 from holdfast.store.client.scan import KeyScan
 from holdfast.store.client.state import DEFAULTS, StoreClientState
 from holdfast.store.data.map import StoreMap
-from holdfast.store.data.marker import EMPTY, SERVING
+from holdfast.store.data.marker import EMPTY, RETURNED, SERVING, new_incarnation
 from holdfast.store.data.record import GRACE_MS, Record, WriteStamp
 from holdfast.store.data.requests import (
     ChangeState,
     DropRecords,
+    JoinStore,
     NodeRequest,
     Operation,
     ScanRecords,
@@ -420,6 +421,18 @@ def test_a_node_whose_clock_is_wrong_is_not_taken_for_outdated() -> None:
     store.nodes.do(store.first, ChangeState(store.map.origin, marker.incarnation, marker.state, age_ms=0))
     store.nodes.down = {store.last}
     assert store.program.get() == b"v"
+
+
+def test_an_empty_node_is_filled_after_its_clock_was_a_day_ahead() -> None:
+    store = Store()
+    store.program.call("set", b"v", None)
+    store.nodes.lose_memory(store.first)
+    store.nodes.now_s += 86_400
+    store.nodes.do(store.first, JoinStore(store.map.origin, EMPTY, new_incarnation(store.first, RETURNED, "1")))
+    store.nodes.now_s -= 86_400
+    store.repair()
+    assert store.nodes.state(store.first) == SERVING
+    assert store.nodes.holders(store.map, "k") == dict.fromkeys("abc", b"v")
 
 
 def test_an_expired_value_is_freed_but_not_early_by_a_node_whose_clock_is_ahead() -> None:

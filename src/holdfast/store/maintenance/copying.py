@@ -55,7 +55,8 @@ class NodeCopier:
     async def fill(self, name: str, incarnation: str) -> None:
         """Copy data from the other nodes to an empty one, and let it serve, unless it loses its data again."""
         access, map, before = self._access, self._map, self._before
-        if before.ages[name] <= CLAIMED_MS:
+        # A claim from the future was made while the node's clock was ahead.
+        if abs(self._replies[name].now_ms - before.markers[name].compared_ms) <= CLAIMED_MS:
             return  # A client of an earlier release takes no turn, and shows its work only by its claim.
         sources = to_fill(map, name, before.markers)
         if sources is None:
