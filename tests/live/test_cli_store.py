@@ -76,6 +76,17 @@ def test_no_engine_is_named_if_the_nodes_are_listed(verb: str, tmp_path: Path) -
     assert (done.returncode, done.stderr) == (0, "")
 
 
+def test_accepting_a_loss_warns_that_deleted_keys_may_return(tmp_path: Path) -> None:
+    urls = {name: f"sqlite:///{tmp_path}/{name}.db" for name in "abc"}
+    with holdfast.ShardedStore(urls, name="s") as store:
+        store.set("k", b"x")
+    nodes = [f"--node={name}={url}" for name, url in urls.items()]
+    before, _, after = run(tmp_path, "repair", "s", "--accept-loss", *nodes).stderr.splitlines()
+    assert "deleted keys may return" in before
+    assert "deleted keys may have returned" in after
+    assert "deleted" not in run(tmp_path, "repair", "s", *nodes).stderr
+
+
 def test_the_doctor_checks_the_nodes_of_a_store(tmp_path: Path) -> None:
     nodes = [word for name in "abc" for word in ("--node", f"{name}=sqlite:///{tmp_path}/{name}.db")]
     run(tmp_path, "create", "s", *nodes, "--partitions", "16")

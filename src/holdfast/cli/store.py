@@ -170,7 +170,8 @@ def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool
     is_flag=True,
     help=(
         "Put nodes that have lost their data back into service, even if no other node has a copy to restore it "
-        "from. That data is then gone for good."
+        "from. That data is then gone for good. Nodes that were away for long count again too, so deleted keys may "
+        "return."
     ),
 )
 @engine_options
@@ -180,14 +181,23 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
     Long-running clients do this by themselves every few minutes. If you have only short-lived clients, run this command
     twice an hour. Otherwise a node that missed a deletion may bring the deleted value back.
 
-    The exit code is 1 if a node was skipped because it is not in service.
+    The exit code is 1 if a node was skipped because it is not in service, or is still behind.
     """
     admin = StoreAdmin(client, name, map=map)
+    if accept_loss:
+        say("the data that the nodes have now is accepted: writes may be lost, and deleted keys may return")
     differed = admin.repair(accept_lost=accept_loss)
     say(f"repaired {differed} partitions whose copies differed" if differed else "all copies were equal")
-    left = [f"{node.name} ({node.state})" for node in admin.status().nodes if node.state != "serving"]
+    if accept_loss:
+        say("if a node had missed deletions, those deleted keys may have returned: delete them again")
+    nodes = admin.status().nodes
+    behind = [node.name for node in nodes if node.state == "behind"]
+    left = [f"{node.name} ({node.state})" for node in nodes if node.state not in ("serving", "behind")]
     if left:
         say(f"the repair skipped these nodes, because they are not in service: {', '.join(left)}")
+    if behind:
+        say(f"the data of these nodes is in use, but they may still lack writes: {', '.join(behind)}")
+    if left or behind:
         sys.exit(1)
 
 

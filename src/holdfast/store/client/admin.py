@@ -292,7 +292,8 @@ class StoreAdmin:
         many partitions (groups of keys) differed.
 
         A server that has lost its data stays out of service while too few others are available to restore it.
-        ``accept_lost=True`` puts it back into service anyway, at the risk of losing acknowledged writes.
+        ``accept_lost=True`` puts it back into service anyway, at the risk of losing acknowledged writes. A node
+        that was away for too long counts again too, so deleted keys may return.
         """
         map = self.map
         with self._connect(map) as access:

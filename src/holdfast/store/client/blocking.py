@@ -283,6 +283,7 @@ class ShardedStore(StoreBase):
 
         - ``replace=True``: also overwrite values that applications have written.
         - ``revive=False``: do not bring back deleted keys. The store remembers a deletion for one hour.
+          A cache on Redis may forget an expired key at once, and then writes it.
         - ``dry_run=True``: write nothing.
         """
         running = self._running or self._open()
