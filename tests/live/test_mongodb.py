@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from waiting import hand_over
 
 import holdfast
 from holdfast.errors import Misuse
+from holdfast.lab.servers import eventually
 
 pymongo = pytest.importorskip("pymongo")
 stores = pytest.importorskip("holdfast.engines.document.stores.mongodb")
@@ -82,3 +84,14 @@ def test_a_wrong_url_is_refused_without_showing_its_password(url: str, says: str
 def test_a_client_for_asyncio_is_refused_with_what_to_use() -> None:
     with pytest.raises(Misuse, match=r"takes a pymongo\.MongoClient"):
         stores.MongoStore(pymongo.AsyncMongoClient(connect=False))
+
+
+def test_a_watch_reports_a_write_that_was_not_yet_on_disk_when_it_began(mongodb_url: str) -> None:
+    reported: set[str] = set()
+    with contextlib.closing(stores.MongoStore(mongodb_url)) as store:
+        hasty = store._documents().with_options(write_concern=pymongo.WriteConcern(w=1, j=False))
+        for key in map(str, range(5)):
+            with contextlib.closing(store.watch(lambda key, found: found and reported.add(key))) as watch:
+                hasty.insert_one({"_id": key, "text": "{}", "version": "1"})
+                watch.follow(key)
+                eventually(lambda key=key: key in reported)

@@ -105,11 +105,14 @@ class MongoWatch(DocumentWatch):
         document, and then every change to it.
         """
         keys = set(self._followed)
-        changes: list[dict[str, Any]] = [{"$changeStream": {}}, {"$match": {"documentKey._id": {"$in": sorted(keys)}}}]
+        # By itself a stream starts after the last write, which a read does not show until a majority has it.
+        with documents.database.client.start_session() as session:
+            self._read(documents, keys, {}, session)
+            start = {"startAtOperationTime": session.operation_time} if session.operation_time else {}
+        changes: list[Any] = [{"$changeStream": start}, {"$match": {"documentKey._id": {"$in": sorted(keys)}}}]
         with documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS) as stream:
             self._covered, self._cursor_id = keys, stream.cursor_id
             try:
-                self._read(documents, keys, {})
                 while stream.alive and self._followed and self._followed <= keys and not self._is_closed:
                     if (change := stream.try_next()) is not None:
                         self._report(change["documentKey"]["_id"], _document(change))
@@ -125,14 +128,14 @@ class MongoWatch(DocumentWatch):
             self._read(documents, set(self._followed), versions)
             self._pause()
 
-    def _read(self, documents: Any, keys: set[str], versions: dict[str, Any]) -> None:
+    def _read(self, documents: Any, keys: set[str], versions: dict[str, Any], session: Any = None) -> None:
         """Read the documents with these ``keys`` from MongoDB, and pass each changed one to this
         watch's ``report`` callback.
 
         ``versions`` maps each key to the version that was last reported. This method updates it.
         """
         with pymongo.timeout(READ_S):
-            found = {one["_id"]: one for one in documents.find({"_id": {"$in": sorted(keys)}})}
+            found = {one["_id"]: one for one in documents.find({"_id": {"$in": sorted(keys)}}, session=session)}
         for key in keys:
             one = found.get(key)
             version = None if one is None else one["version"]
