@@ -105,3 +105,8 @@ def test_a_planted_bug_is_found(
         plan = next((plan for plan in map(plan_for, range(begin, begin + SEEDS)) if checker in found(plan)), None)
     assert plan is not None
     assert not found(plan), "without the bug, the same seed is fine"
+
+
+def test_the_sender_of_a_lease_cannot_attach_it_after_its_release() -> None:
+    """In this run, a sender that still knew the token would restore the released claim."""
+    assert run(plan_of("detach@quorum", 1032)).ok

@@ -167,6 +167,9 @@ class QuorumEngine:
         found = yield from protocol.renew(nodes.size, body, claims)
         for claim_id, status in found.items():
             self._remember_token(claim_id, status)
+        for _, claim in batch:
+            if not claim.inbox:  # it is detached: if this client attaches it after another's release, it must stay gone
+                self._tokens.pop(claim.id, None)
         return found
 
     def _try_again(self, turnstile: Turnstile, claim: Claim) -> Request[dict[str, ClaimStatus]]:
