@@ -106,6 +106,11 @@ from holdfast import aio
 
 def ready():
     print("ready", flush=True)
+
+def idle():
+    # Python handles a signal that arrives just before a sleep only after that sleep.
+    for _ in range(600):
+        time.sleep(1)
 """
 
 SCRIPTS = {
@@ -113,7 +118,7 @@ SCRIPTS = {
 hf = holdfast.connect(os.environ["ENGINE"])
 with hf.lock("x", ttl_s=600):
     ready()
-    time.sleep(600)
+    idle()
 """,
     "acquires locks all the time": """
 mutex = threading.Lock()  # as in a library for metrics
@@ -132,14 +137,14 @@ while True:
     "is about to send a release": """
 hf = holdfast.connect(os.environ["ENGINE"])
 with hf.lock("x", ttl_s=600):
-    hf.session.runtime.link.call = lambda *_: ready() or time.sleep(600)
+    hf.session.runtime.link.call = lambda *_: ready() or idle()
 """,
     "works in threads after its last line": """
 hf = holdfast.connect(os.environ["ENGINE"])
 def work():
     with hf.lock("x", ttl_s=600):
         ready()
-        time.sleep(600)
+        idle()
 threading.Thread(target=work).start()
 """,
     "runs an event loop": """
@@ -169,7 +174,7 @@ before = signal.signal(signal.SIGTERM, Server().stop)
 assert before is signal.SIG_DFL
 signal.signal(signal.SIGTERM, before)
 ready()
-time.sleep(600)
+idle()
 """,
 }
 
@@ -227,7 +232,7 @@ before = signal.signal(signal.SIGTERM, stop)
 hf.lock("y", ttl_s=600).acquire()
 holdfast.connect(os.environ["ENGINE"])
 ready()
-time.sleep(600)
+idle()
 """
     with run(program, redis_url) as process:
         process.terminate()
@@ -270,7 +275,7 @@ def fork(work):
     if not child:
         work()
         os.write(writer, b".")
-        time.sleep(600)
+        idle()
     os.read(reader, 1)
     os.kill(child, signal.SIGTERM)
     print(os.waitpid(child, 0)[1], flush=True)
@@ -278,7 +283,7 @@ ready()
 fork(lambda: None)
 fork(hf.lock("y", ttl_s=600).acquire)
 print(kept.is_held, flush=True)
-time.sleep(600)
+idle()
 """
     view = observer(redis_url)
     with run(program, redis_url) as process:
