@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import signal
+import threading
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from document_stores import *  # noqa: F403
 from hypothesis import settings
 from selection import ByServer, leave_out_repetitions
 
+from holdfast.aio import stranded
 from holdfast.lab.servers import NotInstalled
 from holdfast.lab.servers.etcd import EtcdEnsemble, EtcdServer
 from holdfast.lab.servers.kubernetes import KubernetesServer
@@ -54,6 +56,20 @@ def pytest_runtest_call() -> Generator[None]:
 
 def pytest_runtest_teardown() -> None:
     assert not ignored(), "a test leaves signals ignored, and what later ones start would ignore them as well"
+
+
+@pytest.fixture(autouse=True)
+def _collect_what_ended_loops_left(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Collect unclosed sockets in the test that expects them. The watcher of a stranded lease keeps them alive."""
+    yield
+    if any("ignore::ResourceWarning" in mark.args for mark in request.node.iter_markers("filterwarnings")):
+        for session in list(stranded._watched):
+            session.renewer.closing = True
+        session = None
+        for thread in threading.enumerate():
+            if thread.name == "holdfast-stranded":
+                thread.join(60)
+        gc.collect()
 
 
 @contextlib.contextmanager
