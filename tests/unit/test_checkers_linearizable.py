@@ -172,6 +172,24 @@ GOOD = {
 }
 
 BAD = {
+    "a put is accepted at another version than it expects": (
+        "3",
+        """
+        1 a call open x 1 token=5
+        2 a done 1 value=null version=1
+        3 a call put x 2 under=1 value=1 expects=1
+        4 a done 2 version=2
+        5 a call put x 3 under=1 value=2 expects=1
+        6 a done 3 version=3""",
+    ),
+    "a put is refused at the version that it expects": (
+        "2",
+        """
+        1 a call open x 1 token=5
+        2 a done 1 value=null version=1
+        3 a call put x 2 under=1 value=1 expects=1
+        4 a refused 2""",
+    ),
     "stale read": (
         "2",
         """
