@@ -212,7 +212,7 @@ def test_keys_of_all_partitions_are_listed_in_order(dynamodb_url: str, monkeypat
             "must not contain a password or user name, so remove them: boto3 takes the credentials",
         ),
         ("dynamodb://eu-west-1/a/b", "is not a valid DynamoDB table name"),
-        ("dynamodb://eu-west-1/locks?create=1", "create= must be true or false"),
+        ("dynamodb://eu-west-1/locks?create=1", "create= must be false or true"),
         ("dynamodb://eu-west-1/locks?endpoint=127.0.0.1:8000", "endpoint= must be a URL"),
         ("dynamodb://eu-west-1/locks?region=x", "has no option 'region'"),
         ("s3:///locks", "is not a valid S3 bucket name"),

@@ -48,8 +48,8 @@ def test_the_agents_clock_is_used_only_on_request(consul_url: str) -> None:
 @pytest.mark.parametrize(
     ("url", "says"),
     [
-        ("consul://h?clock=off", "must be yes or no"),
-        ("consul://:to/ken@h", "in a token write"),
+        ("consul://h?clock=off", "must be no or yes"),
+        ("consul://:to/ken@h", "password or token, percent-encode"),
         ("consul://h:99999", "host or port"),
         ("consul://", "host or port"),
         ("consul://h?ca=file", "write consuls://"),

@@ -68,7 +68,7 @@ def test_a_server_that_is_killed_forgets_no_lock(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("url", "says"),
     [
-        ("mongodb://user:pass/word@h/db", "in a password, the characters"),
+        ("mongodb://user:pass/word@h/db", "password or token, percent-encode"),
         ("mongodb://h/db?replicaSet=a&replicaSet=b", "two values for the option 'replicaSet'"),
         ("mongodb://h/db?colection=x", "Unknown option"),
         ("mongodb://h/db?collection=", "must be the name of a collection"),

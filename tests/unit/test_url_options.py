@@ -77,7 +77,7 @@ def test_the_page_has_the_options_of_postgres_and_libpq_knows_the_others() -> No
 
 def test_the_page_has_the_option_of_mongodb_and_pymongo_knows_the_others() -> None:
     parse_uri = pytest.importorskip("pymongo.uri_parser").parse_uri
-    others = TABLE["mongodb"] - {"collection"}
+    others = TABLE["mongodb"] - {"collection", "database"}
     values = {"tls": "true", "tlsCAFile": __file__}
     query = "&".join(f"{name}={values.get(name, 'x')}" for name in others)
     assert len(parse_uri(f"mongodb://host/?{query}", warn=False)["options"]) == len(others)

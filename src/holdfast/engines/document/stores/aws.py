@@ -5,7 +5,7 @@ errors to holdfast exceptions.
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import boto3  # pyright: ignore[reportMissingTypeStubs]
@@ -21,7 +21,7 @@ from botocore.exceptions import (  # pyright: ignore[reportMissingTypeStubs]
 )
 
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
-from ...common.urls import parse_options
+from ...common.urls import StoreUrl
 from ..store import Throttled
 from .http_date import seconds_of
 
@@ -188,22 +188,14 @@ def time_of(reply: Mapping[str, Any]) -> float | None:
 ERRORS = (BotoCoreError, ClientError)
 
 
-def parse(url: str, options: Mapping[str, str]) -> tuple[str, str, dict[str, str]]:
-    """Split a DynamoDB or S3 URL into its host, its path and its query options.
-
-    ``options`` maps each allowed option to an example value for error messages. Raises `Misuse` for an invalid URL.
-    """
-    address, _, query = url.partition("?")
-    scheme, _, rest = address.partition("://")
-    if "@" in rest:
+def parse(url: str, options: Collection[str]) -> StoreUrl:
+    """Decode the URL of DynamoDB or S3."""
+    if "@" in url.partition("?")[0]:
         raise Misuse(
-            f"a {scheme}:// URL must not contain a password or user name, so remove them: boto3 takes the "
-            "credentials from environment variables, from ~/.aws, or from the machine's IAM role"
+            f"a {url.partition(':')[0]}:// URL must not contain a password or user name, so remove them: boto3 takes "
+            "the credentials from environment variables, from ~/.aws, or from the machine's IAM role"
         )
-    found = parse_options(query, may_be_empty=False)
-    if unknown := sorted(set(found) - set(options)):
-        raise Misuse(f"a {scheme}:// URL has no option {shown(unknown[0])}; known: {', '.join(options)}")
-    if not found.get("endpoint", "http://").startswith(("http://", "https://")):
-        raise Misuse(f"endpoint= must be a URL like {options['endpoint']}, not {shown(found['endpoint'])}")
-    host, _, path = rest.partition("/")
-    return host, path.strip("/"), found
+    parts = StoreUrl(url, options)
+    if not (endpoint := parts.options.get("endpoint", "http://")).startswith(("http://", "https://")):
+        raise Misuse(f"endpoint= must be a URL like http://127.0.0.1:9000, not {shown(endpoint)}")
+    return parts

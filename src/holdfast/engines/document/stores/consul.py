@@ -10,14 +10,14 @@ import ssl
 from collections.abc import Callable, Mapping, Sequence
 from http.client import HTTPMessage
 from typing import Any
-from urllib.parse import quote, unquote, urlencode, urlsplit
+from urllib.parse import quote, urlencode, urlsplit
 
 from ....clock import monotonic
-from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
+from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...common.connection_pool import ConnectionPool
 from ...common.facts import ServerAccess
 from ...common.tls import reason
-from ...common.urls import is_host, parse_options
+from ...common.urls import StoreUrl
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled
 from .http_date import seconds_of
@@ -228,30 +228,12 @@ def _parse(url: str) -> tuple[_ConsulAccess, str, bool]:
     """Parse a ``consul://`` URL. Return the Consul agent's address and credentials, the prefix for holdfast's keys,
     and whether the agent's clock is used.
     """
-    address, _, query = url.partition("?")
-    scheme, _, rest = address.partition("://")
-    options = parse_options(query, may_be_empty=False)
-    if unknown := sorted(set(options) - set(OPTIONS)):
-        raise Misuse(f"a consul:// URL has no option {shown(unknown[0])}; known: {', '.join(OPTIONS)}")
-    if (clock := options.pop("clock", "no")) not in ("yes", "no"):
-        raise Misuse(f"the URL option clock= must be yes or no, not {shown(clock)}")
-    if options and scheme == "consul":
-        raise Misuse(f"the URL option {next(iter(options))}= is for TLS only: write consuls:// instead of consul://")
-    if options.get("verify", "yes") not in ("yes", "no"):
-        raise Misuse(f"the URL option verify= must be yes or no, not {shown(options['verify'])}")
-    authority, _, folder = rest.partition("/")
-    login, _, where = authority.rpartition("@")
-    try:
-        parts = urlsplit(f"//{where}")
-        host, port = parts.hostname or "", parts.port or 8500
-    except ValueError:
-        host, port = "", 0
-    if not is_host(host) or "@" in folder:
-        raise Misuse(
-            "the host or port in this consul:// URL is not valid, perhaps because of special characters in "
-            "its ACL token: in a token write / as %2F, ? as %3F, @ as %40 and % as %25"
-        )
+    parts = StoreUrl(url, OPTIONS)
+    if parts.scheme == "consul" and (of_tls := [name for name in parts.options if name != "clock"]):
+        raise Misuse(f"the URL option {of_tls[0]}= is for TLS only: write consuls:// instead of consul://")
+    parts.choice("verify", "yes", "no")
+    host, port = parts.host_and_port(8500)
     host = f"[{host}]" if ":" in host else host
-    server = f"{'https' if scheme == 'consuls' else 'http'}://{host}:{port}"
-    folder = unquote(folder).strip("/") or "holdfast"
-    return _ConsulAccess(server, unquote(login.partition(":")[2] or login), options), f"{folder}/", clock == "yes"
+    server = f"{'https' if parts.scheme == 'consuls' else 'http'}://{host.lower()}:{port}"
+    access = _ConsulAccess(server, parts.password or parts.user, parts.options)
+    return access, f"{parts.path or 'holdfast'}/", parts.choice("clock", "no", "yes") == "yes"

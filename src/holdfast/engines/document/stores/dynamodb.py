@@ -27,7 +27,7 @@ about 1000 writes a second.
 PAGE = 200
 """The maximum number of keys that one query reads from a DynamoDB partition."""
 
-OPTIONS = {"endpoint": "http://127.0.0.1:8000", "profile": "", "create": "true"}
+OPTIONS = ("endpoint", "profile", "create")
 
 RIGHTS = "dynamodb:GetItem, PutItem, DeleteItem and Query on its table"
 
@@ -75,8 +75,11 @@ class DynamoStore(DocumentStore):
     ) -> None:
         settings = {"region": region or "", "endpoint": endpoint or ""}
         if isinstance(session, str):
-            settings, table, create = _parse(session)
-            session = None
+            url, session = aws.parse(session, OPTIONS), None
+            settings, table = {"region": url.server, **url.options}, url.path or "holdfast"
+            create = url.choice("create", "false", "true") == "true"
+            if not _TABLE.fullmatch(table):
+                raise Misuse(f"{shown(table)} is not a valid DynamoDB table name: write dynamodb://REGION/TABLE")
         settings = {name: value for name, value in settings.items() if value}
         self.table = table
         self._creates = create
@@ -213,17 +216,3 @@ class _ConditionFailedError(Exception):
 def _key(key: str) -> dict[str, Any]:
     """Return the DynamoDB primary key of the item that stores the document ``key``."""
     return {"slot": {"N": str(crc32(key.encode()) % SLOTS)}, "name": {"S": key}}
-
-
-def _parse(url: str) -> tuple[dict[str, str], str, bool]:
-    """Parse a ``dynamodb://`` URL. Return the connection settings for boto3, the name of the table, and
-    whether to create the table.
-    """
-    region, table, options = aws.parse(url, OPTIONS)
-    if not _TABLE.fullmatch(table or "holdfast"):
-        raise Misuse(
-            f"{shown(table)} is not a valid DynamoDB table name; the URL must have the form dynamodb://REGION/TABLE"
-        )
-    if (creates := options.pop("create", "false")) not in ("true", "false"):
-        raise Misuse(f"the URL option create= must be true or false, not {shown(creates)}")
-    return {"region": region, **options}, table or "holdfast", creates == "true"

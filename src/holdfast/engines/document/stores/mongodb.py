@@ -28,7 +28,7 @@ from pymongo.write_concern import WriteConcern
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ....messages import get_logger
 from ...common.facts import ServerAccess
-from ...common.urls import parse_options
+from ...common.urls import StoreUrl
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, DocumentWatch
@@ -214,14 +214,16 @@ def _parse(url: str, database: str, collection: str) -> tuple[str, str, str, str
     options = [option for option in query.split("&") if option]
     # MongoDB allows several sets of tags. They do not matter, because all reads go to the primary.
     options = [option for option in options if not option.lower().startswith("readpreferencetags=")]
-    collection = parse_options("&".join(options)).get("collection", collection)
+    address += "?"  # not by an f-string, which hides the password of a SecretUrl
+    parts = StoreUrl(address + "&".join(options), None, may_be_empty=True)
+    database, collection = parts.literal_path("database") or database, parts.options.get("collection", collection)
     if not collection or collection.startswith("system.") or "$" in collection:
         raise Misuse(f"collection= must be the name of a collection, not {shown(collection)}")
-    url = "?".join([address, "&".join(option for option in options if not option.startswith("collection="))]).rstrip(
-        "?"
-    )
-    where, _, path = address.partition("://")[2].rpartition("@")[2].partition("/")
-    if not where:
+    if set(database) & set(' ./\\$"'):
+        raise Misuse(f"{shown(database)} is not the name of a database: write mongodb://host/DATABASE?collection=NAME")
+    query = "&".join(option for option in options if not option.startswith(("collection=", "database=")))
+    url = (address + query).rstrip("?")
+    if not parts.server:
         raise Misuse("this mongodb:// URL names no host: write mongodb://host/database")
     if url.startswith("mongodb://"):
         # A mongodb+srv:// URL is not validated here, because parsing it would need the network.
@@ -234,7 +236,7 @@ def _parse(url: str, database: str, collection: str) -> tuple[str, str, str, str
                 else str(error)
             )
             raise Misuse(f"this mongodb:// URL is not valid: {why}") from None
-    return url, where, path or database, collection
+    return url, address[:-1].partition("://")[2].rpartition("@")[2].partition("/")[0], database, collection
 
 
 def _access(url: str, where: str) -> ServerAccess:

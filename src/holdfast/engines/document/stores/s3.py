@@ -11,6 +11,7 @@ import hashlib
 import re
 from collections.abc import Sequence
 from typing import Any
+from urllib.parse import quote
 
 from ....errors import Misuse, Unsupported, shown
 from ...common.facts import ServerAccess
@@ -18,7 +19,7 @@ from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled
 from . import aws
 
-OPTIONS = {"endpoint": "http://127.0.0.1:9000", "region": "eu-west-1", "profile": "", "addressing": "path"}
+OPTIONS = ("endpoint", "region", "profile", "addressing", "folder")
 
 RIGHTS = "s3:GetObject and s3:PutObject on its objects, and s3:ListBucket on the bucket"
 
@@ -54,8 +55,13 @@ class S3Store(DocumentStore):
     ) -> None:
         settings = {"region": region or "", "endpoint": endpoint or "", "addressing": addressing}
         if isinstance(session, str):
-            bucket, folder, settings = aws.parse(session, OPTIONS)
-            session = None
+            url, session = aws.parse(session, OPTIONS), None
+            bucket, folder, settings = url.server, url.literal_path("folder"), url.options
+        if folder and "folder" not in settings and {"", ".", ".."} & set(folder.split("/")):
+            raise Misuse(
+                f"S3 takes the slashes and dots in the folder {shown(folder)} literally: leave out the needless ones, "
+                f"or keep the locks that are there with s3://{bucket}?folder={quote(folder)}"
+            )
         if not _BUCKET.fullmatch(bucket):
             raise Misuse(
                 f"{shown(bucket)} is not a valid S3 bucket name; the URL must have the form s3://BUCKET/FOLDER"

@@ -9,12 +9,12 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, urlsplit
 
 from .....clock import monotonic
-from .....errors import Misuse, shown
+from .....errors import Misuse
 from ....common.facts import ServerAccess
-from ....common.urls import parse_options
+from ....common.urls import StoreUrl
 from ...names import LAYOUT_KEY
 from ...store import Document, DocumentStore, DocumentWatch
 from ..http_date import seconds_of
@@ -114,15 +114,11 @@ class KubernetesStore(DocumentStore):
 
 
 def _access(url: str, namespace: str) -> ClusterAccess:
-    address, _, query = url.partition("://")[2].partition("?")
-    options = parse_options(query, may_be_empty=False)
-    if unknown := sorted(set(options) - {"kubeconfig"}):
-        raise Misuse(f"a kubernetes:// URL has no option {shown(unknown[0])}; known: kubeconfig")
-    context, _, path = address.partition("/")
-    if "/" in path.rstrip("/"):
+    parts = StoreUrl(url, ("kubeconfig",), has_login=False)
+    if "/" in parts.path:
         raise Misuse("a kubernetes:// URL is kubernetes://CONTEXT/NAMESPACE: write a / in the name of a context as %2F")
-    context, namespace = unquote(context), namespace or unquote(path.rstrip("/"))
-    files = options.get("kubeconfig") or os.environ.get("KUBECONFIG", "")
+    context, namespace = parts.server, namespace or parts.path
+    files = parts.options.get("kubeconfig") or os.environ.get("KUBECONFIG", "")
     if not files and not context and PodAccess.is_possible():
         return PodAccess(namespace)
     return KubeconfigAccess(files or "~/.kube/config", context, namespace)

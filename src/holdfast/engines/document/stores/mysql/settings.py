@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import unquote, urlsplit
 
 from .....errors import Misuse, shown
-from ....common.urls import is_host, is_port, parse_options
+from ....common.urls import StoreUrl
 
 OPTIONS = ("table", "unix_socket", "ssl_ca", "ssl_cert", "ssl_key")
 
@@ -29,36 +28,19 @@ def settings_of(connection: Any) -> dict[str, Any]:
 
 def parse_url(url: str, table: str) -> tuple[dict[str, Any], str]:
     """Parse a ``mysql://`` URL into the settings for PyMySQL and the name of the table."""
-    _, _, rest = url.partition("://")
-    address, _, query = rest.partition("?")
-    options = parse_options(query)
-    if unknown := sorted(set(options) - set(OPTIONS)):
-        raise Misuse(f"a mysql:// URL has no option {shown(unknown[0])}; known: {', '.join(OPTIONS)}")
+    parts = StoreUrl(url, OPTIONS, may_be_empty=True)
+    options, database = parts.options, parts.path
     table = options.pop("table", table)
-    parts = urlsplit(f"//{address}")
-    _, _, server = parts.netloc.rpartition("@")
-    host, port = _host_and_port(server)
-    if "@" in parts.path or not is_host(host) or not is_port(port):
-        raise Misuse(
-            "the host or port in this mysql:// URL is not valid; if it has a password, percent-encode any / "
-            "? # @ : % in the password (as %2F %3F %23 %40 %3A %25)"
-        )
-    database = unquote(parts.path.strip("/"))
+    host, port = parts.host_and_port(3306, "127.0.0.1")
+    if "#" in url.partition("?")[0].rpartition("@")[2]:
+        raise Misuse("a # ends the name of the database in a mysql:// URL: remove it and what follows, or write %23")
     if not database or "/" in database:
         raise Misuse("a mysql:// URL must end with the name of the database, as in mysql://user:password@host/database")
-    settings: dict[str, Any] = {"host": host, "port": int(port), "database": database, **options}
+    settings: dict[str, Any] = {"host": host, "port": port, "database": database, **options}
     if "ssl_ca" in options:
         settings |= {"ssl_verify_cert": True, "ssl_verify_identity": True}
-    if parts.username:
-        settings["user"] = unquote(parts.username)
+    if parts.user:
+        settings["user"] = parts.user
     if parts.password:
-        settings["password"] = unquote(parts.password)
+        settings["password"] = parts.password
     return settings, table
-
-
-def _host_and_port(server: str) -> tuple[str, str]:
-    if server.startswith("["):  # an IPv6 address
-        host, _, rest = server[1:].partition("]")
-        return host, rest.removeprefix(":") or "3306"
-    host, _, port = server.partition(":")
-    return host or "127.0.0.1", port or "3306"
