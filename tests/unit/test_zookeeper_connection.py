@@ -25,6 +25,7 @@ from holdfast.engines.zookeeper.requests import Sync, states
 from holdfast.engines.zookeeper.session import ZooKeeperSession
 from holdfast.engines.zookeeper.state import OwnClaim
 from holdfast.engines.zookeeper.target import target_at
+from holdfast.engines.zookeeper.watcher import ClaimWatcher
 from holdfast.model import GONE, Signal, Turnstile
 
 
@@ -153,3 +154,24 @@ def test_a_session_that_a_server_silently_replaced_has_lost_its_claims(monkeypat
     client.client_id = (8, b"")
     session._on_state(client, states.KazooState.CONNECTED)
     assert (signals, session.state.all_claims()) == ([Signal(GONE, "mine")], [])
+
+
+def test_a_watch_that_has_ended_does_not_return_with_the_deleted_queue() -> None:
+    sent: list[Any] = []
+    signals: list[tuple[str, str]] = []
+    state = SimpleNamespace(
+        turnstile_path=lambda address: f"/{address}",
+        target=SimpleNamespace(acl=[]),
+        notify=lambda *signal: signals.append(signal),
+        claims_at=lambda address: [],
+    )
+    watcher = ClaimWatcher(SimpleNamespace(state=state, exchange=lambda requests, done: sent.append(done)))
+    group = Turnstile("group", "g", 9, announces=True)
+    next(watcher.watch(group))
+    event = SimpleNamespace(type=states.EventType.CHILD)
+    watcher.children_callback(group)(event)
+    assert len(signals) == len(sent) == 1
+    watcher.unwatch(group)
+    sent.pop()([exceptions.NoNodeError()])
+    watcher.children_callback(group)(event)
+    assert (len(signals), sent) == (1, [])

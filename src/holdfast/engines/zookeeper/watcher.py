@@ -174,6 +174,7 @@ class ClaimWatcher:
 
     def watch(self, turnstile: Turnstile) -> Operation[None]:
         """Signal every change of the queue from now on."""
+        self._turnstiles[turnstile.address] = turnstile
         replies = yield self._watch_requests(turnstile)
         if not isinstance(replies[0], NodeExistsError):
             self._state.checked(replies[0])
@@ -184,7 +185,6 @@ class ClaimWatcher:
 
     def _watch_requests(self, turnstile: Turnstile) -> list[Any]:
         """Return the requests that create the queue's znode if it is missing, and watch its children."""
-        self._turnstiles[turnstile.address] = turnstile
         path = self._state.turnstile_path(turnstile.address)
         return [
             CreateContainer(path, b"", self._state.target.acl, CONTAINER),
@@ -195,7 +195,7 @@ class ClaimWatcher:
         """Watch the queue again, after the watch has fired or the connection was lost."""
 
         def on_reply(replies: list[Any]) -> None:
-            if isinstance(replies[0], NoNodeError):
+            if isinstance(replies[0], NoNodeError) and turnstile.address in self._turnstiles:
                 # ZooKeeper deletes the znode of an empty queue, but the watch needs it.
                 self._session.exchange(self._watch_requests(turnstile), ignore)
 

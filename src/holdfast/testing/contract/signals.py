@@ -243,18 +243,19 @@ def test_changes_are_announced_to_watchers_only(seats: Callable[..., Seat]) -> N
     member, watcher, other = seats(), seats(), seats()
     for one in (watcher, other):
         one.listen()
+    # The signal of an earlier change may arrive after `unwatch`, so that is tried on a group without earlier changes.
+    quiet = Turnstile("group", "quiet", UNBOUNDED, announces=True)
+    watcher.watch(quiet)
     watcher.watch(GROUP)
     member.enter(GROUP, member.claim("a", 0))
     watcher.hears(CHANGED, GROUP.address)
-    # React to the first notification as a real client would, by reading the group's members. Then clear it, so that the
-    # test can check that the next change is announced too.
-    watcher.look(GROUP)
+    watcher.look(GROUP)  # as a real client would
+    watcher.unwatch(quiet)
     watcher.signals.clear()
+    member.enter(quiet, member.claim("b", 0))
+    member.enter(MUTEX, "m")
     member.leave(GROUP, "a")
     watcher.hears(CHANGED, GROUP.address)
-    watcher.unwatch(GROUP)
-    watcher.signals.clear()
-    member.enter(GROUP, member.claim("b", 0))
-    member.enter(MUTEX, "m")  # Only groups send CHANGED notifications, so requesting a lock must not cause one.
-    assert member.admitted(GROUP) == ["b"]
-    assert not [signal for signal in watcher.signals + other.signals if signal.kind == CHANGED]
+    assert member.admitted(quiet) == ["b"]
+    assert {signal.key for signal in watcher.signals if signal.kind == CHANGED} == {GROUP.address}
+    assert not [signal for signal in other.signals if signal.kind == CHANGED]
