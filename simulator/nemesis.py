@@ -85,7 +85,7 @@ class Nemesis:
                     return None
                 host.note("paused")
                 self._environment.scheduler.pause(process)
-                return partial(self._resume, host, fault.for_s if fault.kind == "suspend" else 0.0)
+                return partial(self._resume, host, host.clock.now() if fault.kind == "suspend" else None)
             case "kill":
                 host.kill()
                 return host.start
@@ -104,14 +104,10 @@ class Nemesis:
             case _:
                 return self._break_routes(fault, host)
 
-    def _resume(self, host: Host, clock_stopped_s: float) -> None:
-        """Resume the paused simulated machine ``host``.
-
-        Its clock is set back by ``clock_stopped_s`` seconds, as if it had stood still during the pause. The machine may
-        then believe that an expired lease is still valid.
-        """
+    def _resume(self, host: Host, clock_stopped_at: float | None) -> None:
+        """Resume a paused host. The clock of one that was suspended goes on from ``clock_stopped_at``."""
         if host.process is not None and host.process.backlog is not None:
-            host.clock.leap(-clock_stopped_s)
+            host.clock.leap(0.0 if clock_stopped_at is None else clock_stopped_at - host.clock.now())
             self._environment.scheduler.resume(host.process, host.random)
             host.note("resumed")
 
