@@ -105,6 +105,10 @@ BUGS = {
     "a wish is lost with the membership": Bug(
         "balancing", "balanced: weight", preferences.PreferenceWriter, "_write", "assigner.keep_preference(", "("
     ),
+    "an assignment without live members confirms a wish": Bug(
+        "balancing", "balanced: still declined", preferences.PreferenceWriter, "_write", "elif is_stored:",
+        "elif (stored := assignment.stored_preference(member_id)) and change(stored) == stored:", range(4168, 20_000),
+    ),
     "uneven loads move nothing": Bug(
         "balancing", "balanced: overloaded", loads.LoadReporter, "check", "if assigner.known.is_uneven()", "if False"
     ),

@@ -232,13 +232,20 @@ async def prefer(
     last: Preference,
     change: Callable[[Preference], Preference],
     why: str,
-) -> Assignment:
-    """Apply ``change`` to a member's stored preference, or to ``last`` if it has none. Return the new assignment."""
+) -> tuple[Assignment, bool]:
+    """Apply ``change`` to a member's stored preference, or to ``last`` if it has none.
+
+    Return the latest assignment, and whether it has the change. It has not if the member's lease has ended.
+    """
+    is_applied = False  # without live members no assignment is made, and the last one has outdated preferences
 
     def preferring(known: Assignment) -> Assignment:
+        nonlocal is_applied
+        is_applied = True
         return known.preferring(change(known.stored_preference(last.member) or last))
 
-    return await _changed(session, turnstile, ttl_s, preferring, why)
+    assignment = await _changed(session, turnstile, ttl_s, preferring, why)
+    return assignment, is_applied and assignment.stored_preference(last.member) is not None
 
 
 async def _changed(

@@ -100,11 +100,10 @@ class PreferenceWriter:
             )
         why = f"{self._session.owner if name == member_id else name} {what}"
         last = assigner.preference._replace(member=member_id)
-        assignment = await prefer(self._session, self._turnstile, self._ttl_s, last, change, why)
-        stored = assignment.stored_preference(member_id)
+        assignment, is_stored = await prefer(self._session, self._turnstile, self._ttl_s, last, change, why)
         if self._membership.id not in (member_id, ""):
             await self._write(change, what)  # this process has joined again meanwhile, and the old id counts no more
-        elif stored is not None and change(stored) == stored:
+        elif is_stored:
             assigner.remember_preference(assignment)
         else:
             # The membership has expired, and the assignment keeps nothing for it. `restore` sends this after rejoining.
