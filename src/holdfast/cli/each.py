@@ -1,6 +1,4 @@
-"""The subcommand ``holdfast each``, which runs a command for each line of input. Several
-machines can share the work.
-"""
+"""``holdfast each``: a command for each line of input, on any number of machines."""
 
 from __future__ import annotations
 
@@ -10,7 +8,6 @@ import json
 import logging
 import math
 import os
-import re
 import sys
 from functools import partial
 from typing import IO
@@ -30,9 +27,18 @@ from ..jobs.records import MAX_PARTITIONS, PARTITIONS, JobRecords
 from ..jobs.report import JobSettings
 from ..jobs.results import completions, dead_letters
 from ..numbers import count
+from ..processes.cpus import usable_cpus
 from ..processes.signals import ENDING, handling
 from ..sync import Client
-from .each_output import job_exit_code, print_commands, print_in_order, print_records, print_summary, progress
+from .each_output import (
+    job_exit_code,
+    print_commands,
+    print_in_order,
+    print_records,
+    print_summary,
+    progress,
+    warn_of_braces,
+)
 from .engine_options import Options, engine_options, ttl_option
 from .output import say
 from .parameters import CMD, DURATION, DurationType
@@ -40,14 +46,7 @@ from .streams import has_input
 from .verbs import Verb
 
 WAIT_S = 60.0
-"""How many seconds ``holdfast each`` waits for another process to add items to an empty job. This default
-applies when stdin is /dev/null.
-"""
-
-GNU_PARALLEL_SYNTAX = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
-"""Matches GNU parallel syntax in a user's command, such as the placeholder ``{.}`` or the separator ``:::``. holdfast
-does not support that syntax, and warns about it.
-"""
+"""How long to wait for another process to fill an empty job, if stdin is /dev/null."""
 
 HELP = """\
 Run CMD once for each line of input. All processes that run the same JOB share the work.
@@ -88,17 +87,13 @@ Exit codes: 0 all items are done; 1 an item failed; 126 CMD cannot be executed; 
 
 
 class EachVerb(Verb):
-    """The subcommand ``holdfast each JOB -- CMD``, with an extra check that the user has not left out JOB.
-
-    Without the check, ``holdfast each -- rm {}`` would take ``rm`` as the job's name, and run
-    each input line as a command.
-    """
+    """Refuses ``holdfast each -- rm {}``, which would take ``rm`` as JOB and run each line as a command."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         before_cmd = args[: args.index("--")] if "--" in args else args
         rest = super().parse_args(ctx, args)
         job, cmd = ctx.params.get("job"), ctx.params.get("cmd")
-        if cmd and "{}" in cmd[0] and job not in before_cmd:
+        if cmd and (ctx.params.get("placeholder") or "{}") in cmd[0] and job not in before_cmd:
             raise click.UsageError(
                 "the name of the job is missing; put it before the --, for example: holdfast each my-job -- "
                 f"{job} {cmd[0]}",
@@ -108,9 +103,7 @@ class EachVerb(Verb):
 
 
 def only_looks(options: Options) -> bool:
-    """Return whether these command-line options ask only to inspect or delete a batch job, rather than to run it. A
-    dry run counts as inspecting.
-    """
+    """Return whether ``options`` ask to inspect or delete a job, rather than to run it."""
     return options["dry_run"] or options["delete"] or (not options["cmd"] and (options["results"] or options["dead"]))
 
 
@@ -124,7 +117,7 @@ def only_looks(options: Options) -> bool:
     "-P",
     type=click.IntRange(1, 1024),
     metavar="N",
-    help="Run N commands at once in this process.  [default: the number of CPUs]",
+    help="Run N commands at once in this process.  [default: the number of CPUs that it may use]",
 )
 @click.option(
     "--batch",
@@ -134,6 +127,9 @@ def only_looks(options: Options) -> bool:
     show_default=True,
     metavar="N",
     help="Pass up to N items to each run of CMD.",
+)
+@click.option(
+    "--replace", "-I", "placeholder", metavar="STR", help="Replace STR in CMD by the item, and leave {} as it is."
 )
 @click.option(
     "--partitions",
@@ -233,6 +229,7 @@ def command(
     cmd: tuple[str, ...],
     workers: int | None,
     batch: int,
+    placeholder: str | None,
     partitions: int | None,
     ttl: float | None,
     retry: int,
@@ -278,9 +275,10 @@ def command(
         else:
             print_records(output)
         return
-    warn_of_parallel(cmd)
-    run = JobCommand(cmd, batch, collect or results, timeout)
-    workers = workers or os.cpu_count() or 1
+    if placeholder is None:
+        warn_of_braces(cmd)
+    run = JobCommand(cmd, batch, collect or results, timeout, "{}" if placeholder is None else placeholder)
+    workers = workers or usable_cpus()
     run.check()  # Check the command first, because reading the input may take a long time.
     items, wait_s = read_input(source, null)
     settings = JobSettings(
@@ -309,25 +307,6 @@ def command(
             print_summary(summary)
         print_records(output, items if keep_order else None)
     sys.exit(job_exit_code(summary))
-
-
-def warn_of_parallel(cmd: tuple[str, ...]) -> None:
-    """Warn the user if the command ``cmd`` contains GNU parallel syntax such as ``{.}``, which
-    holdfast passes on unchanged.
-    """
-    if found := next(filter(None, map(GNU_PARALLEL_SYNTAX.search, cmd)), None):
-        hint = (
-            "give the items on stdin"
-            if ":" in found[0]
-            else (
-                "use a shell to edit file names instead; this example removes the extension: "
-                """sh -c 'f={}; echo "${f%.*}"'"""
-            )
-        )
-        say(
-            f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
-            f"unchanged; {hint}"
-        )
 
 
 def choose_printer(
@@ -360,12 +339,7 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
-    """Start reading the items for ``holdfast each`` from ``source``, or else from stdin. ``null`` makes NUL the
-    separator instead of newline.
-
-    Return the items, and how many seconds to wait for another process to fill an empty job. That time depends on the
-    kind of input, and ``--wait`` overrides it.
-    """
+    """Start to read ``source`` or stdin. Return the items, and the default of ``--wait`` for that kind of input."""
     if source is not None:
         return start_reading(source, say, null=null), 0.0
     if not has_input():

@@ -1,6 +1,4 @@
-"""Prints the output of ``holdfast each``: a progress bar, the job's summary, the stored result of each item, and the
-commands of a ``--dry-run``.
-"""
+"""What ``holdfast each`` itself prints: warnings, the progress bar, the summary, results and planned commands."""
 
 from __future__ import annotations
 
@@ -8,6 +6,7 @@ import contextlib
 import json
 import math
 import os
+import re
 import shlex
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
@@ -22,6 +21,33 @@ from ..jobs.report import JobProgress, JobSummary
 from ..numbers import count
 from .output import printable, say
 from .progress import progress_bar
+
+GNU_PARALLEL_SYNTAX = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
+
+LITERAL_BRACES = re.compile(r"""[\0 ]-(?:exec|ok)(?:dir)?[\0 ].*\{\}|\bxargs\b.*-I.?\{\}|["']\s*:\s*\{\}""")
+"""A ``{}`` that seems to belong to find, xargs or JSON, in arguments that are joined by NUL."""
+
+
+def warn_of_braces(cmd: tuple[str, ...]) -> None:
+    """Warn of placeholders that probably do not mean what the user thinks."""
+    if LITERAL_BRACES.search("\0".join(cmd)):
+        say(
+            "every {} in CMD becomes the item, also one that is meant for find, xargs or JSON: to keep it, choose "
+            "another placeholder, as in -I %; -I {} turns this warning off"
+        )
+    if found := next(filter(None, map(GNU_PARALLEL_SYNTAX.search, cmd)), None):
+        hint = (
+            "give the items on stdin"
+            if ":" in found[0]
+            else (
+                "use a shell to edit file names instead; this example removes the extension: "
+                """sh -c 'f={}; echo "${f%.*}"'"""
+            )
+        )
+        say(
+            f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
+            f"unchanged; {hint}"
+        )
 
 
 @contextlib.contextmanager
@@ -47,14 +73,13 @@ def progress() -> Generator[Callable[[JobProgress], None] | None]:
 
 
 def described(seen: JobProgress, per_s: float | None) -> str:
-    """Return the text shown beside a job's progress bar, with figures such as items per second and failures."""
     rate = "" if per_s is None else f"{per_s:,.0f}/s, " if per_s >= 10 else f"{per_s:.1f}/s, "
     failed = f", {seen.failed} failed" if seen.failed else ""
     return f"{rate}{seen.running} running here, {seen.partitions} partitions owned{failed}"
 
 
 def print_summary(summary: JobSummary) -> None:
-    """Print the summary of a batch job. It goes to stderr, because stdout carries the output of the job's command."""
+    """Print the summary on stderr, since stdout belongs to the command."""
     if summary.status == "nothing to do":
         say(f"{summary.job}: nothing to do: the input is empty, and no other process has added items to the job")
         return
@@ -101,9 +126,6 @@ def print_summary(summary: JobSummary) -> None:
 
 
 def shown(failure: dict[str, Any]) -> str:
-    """Return a line that says for which input item a batch job's command failed, with which exit
-    code, and after how many tries.
-    """
     nth = f" (occurrence {failure['occurrence']})" if failure["occurrence"] > 1 else ""
     note = f": {failure['note']}" if "note" in failure else ""
     tries = count(failure["attempts"], "try", "tries")
@@ -111,10 +133,7 @@ def shown(failure: dict[str, Any]) -> str:
 
 
 def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = None) -> None:
-    """Print one line of JSON for each of the ``records``. A record describes a finished or failed item of a batch job.
-
-    To sort the lines like the job's input, pass that input as ``order``.
-    """
+    """Print each record as a line of JSON, in the order of the input ``order`` if that is given."""
     if order is None:
         for one in records:
             click.echo(json.dumps(one))
@@ -126,11 +145,7 @@ def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = No
 
 
 def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:
-    """Print the stored result of each item of a batch job, in input order. ``records`` has the results, and
-    ``items`` is the job's input.
-
-    Raises `Misuse` if the input is empty.
-    """
+    """Read all of ``items``, and print the records in their order. Raises `Misuse` if there are no items."""
     with contextlib.closing(items):
         items.wait_until_complete(math.inf)
         if not items:
@@ -151,9 +166,6 @@ def print_commands(commands: Iterator[list[bytes]]) -> None:
 
 
 def job_exit_code(summary: JobSummary) -> int:
-    """Return the process exit code for the outcome of a batch job. It is 0 for success, 1 for failure, and 128 + n
-    if signal n stopped the job.
-    """
     if summary.signal:
         return 128 + summary.signal
     is_good = not summary.failed and not summary.without_output and summary.status not in ("failed", "stopped")

@@ -169,7 +169,7 @@ class RunningCommand:
         missing or not executable.
         """
         trouble = CannotStart(os.fsdecode(name), error)
-        depends_on_items = "{}" in self._command.argv[0]
+        depends_on_items = self._command.placeholder in self._command.argv[0]
         if not depends_on_items and isinstance(error, (FileNotFoundError, PermissionError)):
             raise trouble from error
         return CommandOutcome(trouble.code, note=str(trouble))

@@ -28,6 +28,9 @@ WRAPPERS = frozenset(
 )
 """Commands whose arguments contain another command."""
 
+ITEM = "\0"
+"""Stands for the placeholder, whichever the user chose. No argument can contain it."""
+
 FIRST_LINE = "holdfast_item=$1; shift; "
 REFERENCE = "${holdfast_item}"
 
@@ -41,9 +44,9 @@ OBSCURE = re.compile(
     "|".join(
         (
             # Hard to analyse: backticks, here-documents, special quotes, arithmetic and comments.
-            r"`|<<|\$['\"\[]|\(\(|\\\{\}|(?:^|[\s;&|(])#",
+            r"`|<<|\$['\"\[]|\(\(|\\\x00|(?:^|[\s;&|(])#",
             # In `a[{}]` or `${x:{}}`, the shell may evaluate the item as code.
-            r"\w\[[^]]*\{\}|\$\{[^}]*\{\}",
+            r"\w\[[^]]*\x00|\$\{[^}]*\x00",
             rf"\[\[.*\s{COMPARISON}\s|\[\s+-v\b|\b(?:printf|test)\s+-v\b",
             r"\b(?:eval|trap|alias|source|let|declare|typeset|unset|ssh|rsh|su|watch|parallel|system|popen)\b",
             rf"\b(?:{SHELL}|script|flock|runuser)\b[^;|&\n]*\s-[a-zA-Z]*c\b|\b{SHELL}\s+<",
@@ -83,20 +86,20 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
         return tuple(argv), frozenset({at})
     # In `sh -c CODE NAME ARG…`, NAME becomes $0. So the item goes after it, as $1.
     name, *others = argv[at + 1 :] or (shell,)
-    return (*argv[:at], FIRST_LINE + code, name, "{}", *others), frozenset()
+    return (*argv[:at], FIRST_LINE + code, name, ITEM, *others), frozenset()
 
 
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
-    """Find a script with ``{}``. Return (shell, index in ``argv``, whether its syntax is known), or None."""
+    """Find a script with `ITEM`. Return (shell, index in ``argv``, whether its syntax is known), or None."""
     # A bare `{}`, as in `sh -c {}`, is no injection: the user means to run the item as code.
-    has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
+    has_part = [number for number, one in enumerate(argv) if ITEM in one and one != ITEM]
     for number, argument in enumerate(argv):
         name = os.path.basename(argument).removesuffix(".exe")
         after = [one for one in has_part if one > number]
         is_command = number == 0 or os.path.basename(argv[0]) in WRAPPERS
         if name in REMOTE and is_command:
             remote = _remote_command(argv, number + 1)
-            after += [one for one in remote if argv[one] == "{}" and len(remote) > 1]
+            after += [one for one in remote if argv[one] == ITEM and len(remote) > 1]
             if after:
                 return name, after[0], False
         if name in SHELLS:
@@ -133,7 +136,7 @@ def _after_options(argv: Sequence[str], start: int) -> int:
 
 
 def with_references(code: str) -> str | None:
-    """Replace each ``{}`` with a properly quoted `REFERENCE`. Return None if that might change the script's meaning."""
+    """Replace each `ITEM` with a properly quoted `REFERENCE`. Return None if that might change the script's meaning."""
     if OBSCURE.search(SAFE_COMPARISON.sub(")", code)):
         return None
     references = {"'": f"""'"{REFERENCE}"'""", '"': REFERENCE, ")": f'"{REFERENCE}"'}
@@ -146,9 +149,9 @@ def with_references(code: str) -> str | None:
         if len(ends) > 1 and CASE.match(code, number):
             # A `case` statement has unmatched ")", which would confuse this parser.
             return None
-        if code.startswith("{}", number):
+        if letter == ITEM:
             done.append(references[end])
-            number += 2
+            number += 1
             continue
         if letter == "\\" and end != "'":
             done.append(code[number : number + 2])
