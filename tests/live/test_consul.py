@@ -32,9 +32,9 @@ def test_an_agent_that_is_killed_forgets_no_lock_and_knows_its_clients_by_tokens
 
 def test_a_forked_child_abandons_its_connections_and_does_not_close_them() -> None:
     """Closing would wait for a thread of the parent that was reading a reply."""
-    with mock.patch("holdfast.engines.document.stores.consul.ApiConnection") as connect:
+    with mock.patch("holdfast.engines.document.stores.http_client.HttpConnection") as connect:
         store = ConsulStore("consul://127.0.0.1:1")
-        store._pool.take(1.0)
+        store._http._pool.take(1.0)
         store.abandon()
     assert connect.return_value.method_calls == [mock.call.abandon()]
 

@@ -171,7 +171,7 @@ def test_a_wrong_url_is_refused_at_once(url: str, says: str, kubernetes_session:
 @pytest.mark.parametrize(
     ("server", "proxy", "says"),
     [
-        ("ftp://{}", "http://ada:secret@{}", "of the Kubernetes API server must .* not 'ftp://127"),
+        ("ftp://{}", "http://ada:secret@{}", "of Kubernetes must .* not 'ftp://127"),
         ("https://{}", "socks5://ada:secret@{}", "of the proxy .* not 'socks5://ada:"),
         ("https://{}", "http://ada:secret/1@{}", "of the proxy"),
         ("https://{}", "ada:secret@{}", "of the proxy"),

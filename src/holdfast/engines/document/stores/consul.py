@@ -7,29 +7,21 @@ from __future__ import annotations
 import base64
 import json
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from http.client import HTTPMessage
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
 from ....clock import monotonic
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from ...common.connection_pool import ConnectionPool
 from ...common.facts import ServerAccess
-from ...common.tls import reason
 from ...common.urls import StoreUrl
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled
+from .http_client import HttpAccess, HttpClient, HttpReply
 from .http_date import seconds_of
-from .kubernetes.access import ClusterAccess
-from .kubernetes.api import ApiConnection
 
 OPTIONS = ("ca", "cert", "key", "verify", "clock")
-
-MAX_CONNECTIONS = 8
-"""The maximum number of pooled connections to Consul per process. Blocking queries, which wait for a key to
-change, may open extra ones.
-"""
 
 REPLY_S = 5.0
 """The extra seconds to allow for Consul's reply to a blocking query, which waits for a key to change. They come on top
@@ -54,17 +46,11 @@ class ConsulStore(DocumentStore):
     def __init__(self, url: str) -> None:
         self._access, self._folder, self._tells_time = _parse(url)
         self._where = self._access.server
-        self._pool = self._new_pool()
-        self._waiting: set[ApiConnection] = set()
-        """The connections that are now waiting for Consul to report a change to a key. `close` interrupts them."""
+        self._http = HttpClient("Consul", self._access)
         self._is_closed = False
         has_tls = self._where.startswith("https")
         host = urlsplit(self._where).hostname or ""
         self.access = ServerAccess((host,), bool(self._access.token), has_tls, has_tls and self._access.verifies)
-
-    def _new_pool(self) -> ConnectionPool[ApiConnection]:
-        connect: Callable[[float], ApiConnection] = lambda timeout_s: ApiConnection(self._access, timeout_s)  # noqa: E731
-        return ConnectionPool(MAX_CONNECTIONS, connect, f"Consul at {self._where}")
 
     @property
     def where(self) -> str:
@@ -136,37 +122,11 @@ class ConsulStore(DocumentStore):
             raise self._error(403, why.encode(), is_write=True)
         return None
 
-    def _send(
-        self, method: str, path: str, body: Any, timeout_s: float, *, waits: bool = False
-    ) -> tuple[int, HTTPMessage, bytes]:
-        until = monotonic() + timeout_s
+    def _send(self, method: str, path: str, body: Any, timeout_s: float, *, waits: bool = False) -> HttpReply:
         if waits and self._is_closed:
             raise Unavailable(f"the connections to Consul at {self._where} were closed")
         self._is_closed = False
-        # Remember which pool the connection comes from, because `close` may replace `self._pool` during the request.
-        pool = self._pool
-        connection = self._connect(pool, timeout_s, waits)
-        try:
-            return connection.send(method, path, body, "", max(0.001, until - monotonic()))
-        except BaseException:  # after an interrupt, the reply may still arrive on this connection
-            connection.close()
-            raise
-        finally:
-            self._waiting.discard(connection)
-            pool.give_back(connection)
-
-    def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
-        try:
-            # If all pooled connections are busy, a long poll opens an extra one instead of waiting for its turn. That
-            # leaves the pooled connections to short requests.
-            connection = pool.take(timeout_s, waits=not waits)
-        except OSError as error:
-            if isinstance(error, HoldfastError):
-                raise
-            raise Unavailable(f"Consul at {self._where} cannot be reached: {reason(error)}") from error
-        if waits:
-            self._waiting.add(connection)
-        return connection
+        return self._http.exchange(method, path, body, timeout_s, waits=waits)
 
     def _error(self, status: int, data: bytes, *, is_write: bool) -> HoldfastError:
         text = f"Consul at {self._where}: {data.decode(errors='replace').strip() or status}"
@@ -183,15 +143,10 @@ class ConsulStore(DocumentStore):
 
     def close(self) -> None:
         self._is_closed = True
-        for connection in list(self._waiting):
-            connection.interrupt()
-        self._pool.close()
-        self._pool = self._new_pool()
+        self._http.close()
 
     def abandon(self) -> None:
-        for connection in self._pool:
-            connection.abandon()
-        self._pool = self._new_pool()
+        self._http.abandon()
 
 
 def _document(found: Any) -> Document | None:
@@ -202,7 +157,7 @@ def _version(found: Any) -> Any:
     return found[0]["ModifyIndex"] if found else None
 
 
-class _ConsulAccess(ClusterAccess):
+class _ConsulAccess(HttpAccess):
     """The address of a Consul agent, and how to log in there."""
 
     def __init__(self, server: str, token: str, options: Mapping[str, str]) -> None:

@@ -8,42 +8,21 @@ from __future__ import annotations
 import importlib
 import os
 import ssl
-from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from .....errors import Misuse, Unavailable
+from ..http_client import HttpAccess
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 """Where Kubernetes puts the token, the CA and the namespace of a pod. It replaces the token before that expires."""
 
 
-class ClusterAccess(ABC):
-    """The address of a Kubernetes API server, and the credentials for it. The credentials may change at any time."""
+class ClusterAccess(HttpAccess):
+    """The address of a Kubernetes API server, the credentials for it, and the namespace."""
 
-    server: str
-    """The URL of the API server."""
     namespace: str
-    host_in_certificate: str = ""
-    """The name that the server's certificate has, if it is not the one in the URL."""
-    proxy: str = ""
-    """The URL of an HTTP proxy, or '' to connect directly."""
-    verifies: bool = True
-    """Whether TLS checks the server's certificate."""
-
-    @abstractmethod
-    def headers(self) -> Mapping[str, str]:
-        """Return the HTTP headers that authenticate a request."""
-
-    @abstractmethod
-    def tls(self) -> ssl.SSLContext:
-        """Return the TLS settings for a new connection to the API server."""
-
-    def refused(self) -> None:  # noqa: B027
-        """Handle a rejection of the credentials by the Kubernetes API server. Subclasses may
-        override this to renew them.
-        """
 
 
 def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:

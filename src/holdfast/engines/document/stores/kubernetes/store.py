@@ -19,7 +19,7 @@ from ...names import LAYOUT_KEY
 from ...store import Document, DocumentStore, DocumentWatch
 from ..http_date import seconds_of
 from .access import ClientAccess, ClusterAccess, PodAccess
-from .api import ApiServer
+from .api import ApiServer, fields
 from .kubeconfig import KubeconfigAccess
 from .lease import KEY, PREFIX, document_in, lease_of
 from .watch import LeaseWatch
@@ -50,7 +50,7 @@ class KubernetesStore(DocumentStore):
     def __init__(self, target: Any = "kubernetes://", *, namespace: str = "") -> None:
         access = _access(target, namespace) if isinstance(target, str) else ClientAccess(target, namespace)
         self.namespace = access.namespace
-        self.api = ApiServer(access)
+        self.api = ApiServer("Kubernetes", access)
         self._path = f"/apis/coordination.k8s.io/v1/namespaces/{quote(self.namespace, safe='')}/leases"
         url = urlsplit(access.server)
         has_tls = url.scheme == "https"
@@ -66,27 +66,24 @@ class KubernetesStore(DocumentStore):
         return f"{self.api.access.server}, namespace {self.namespace}"
 
     def settings(self, timeout_s: float) -> Mapping[str, str]:
-        version = self.api.request("GET", "/version", None, timeout_s).content.get("gitVersion")
-        return {"version": version} if version else {}
+        return {"version": fields(self.api.request("GET", "/version", None, timeout_s).content)["gitVersion"]}
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         # A GET without the parameter resourceVersion makes Kubernetes return the latest state, never a stale one.
         reply = self.api.request("GET", f"{self._path}/{PREFIX}{key}", None, timeout_s)
-        return None if reply.status == 404 else document_in(reply.content)
+        return document_in(reply.content) if reply.content else None
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         lease = lease_of(key, text, version)
         if version is None:
             reply = self.api.request("POST", self._path, lease, timeout_s)
-            if reply.status == 404:
-                raise Misuse(f"{self.api}: {reply.content.get('message')}")
         else:
             reply = self.api.request("PUT", f"{self._path}/{PREFIX}{key}", lease, timeout_s)
-        return document_in(reply.content).version if reply.status in (200, 201) else None
+        return document_in(reply.content).version if reply.content else None
 
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         condition = {"preconditions": {"uid": version[0], "resourceVersion": version[1]}}
-        return self.api.request("DELETE", f"{self._path}/{PREFIX}{key}", condition, timeout_s).status == 200
+        return self.api.request("DELETE", f"{self._path}/{PREFIX}{key}", condition, timeout_s).content is not None
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         listed, at, keys = self._listing
@@ -94,7 +91,7 @@ class KubernetesStore(DocumentStore):
             # Kubernetes cannot start a listing after a given name, so fetch all names, and cache
             # them for the following pages.
             path = f"{self._path}?labelSelector={quote(KEY, safe='')}&includeObject=None"
-            rows = self.api.request("GET", path, None, timeout_s, NAMES_ONLY).content.get("rows") or ()
+            rows = fields(self.api.request("GET", path, None, timeout_s, NAMES_ONLY).content).get("rows") or ()
             names = (str(row["cells"][0]).removeprefix(PREFIX) for row in rows)
             keys = sorted(name for name in names if name.startswith(prefix))
             self._listing = prefix, monotonic(), keys

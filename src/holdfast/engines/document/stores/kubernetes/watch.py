@@ -1,13 +1,10 @@
-"""Watches the Kubernetes Lease objects that store a client's locks, and reports their changes.
-
-A single watch request to the API server covers all of them.
-"""
+"""Reports the changes of a client's Leases, by a single watch request."""
 
 from __future__ import annotations
 
 import contextlib
 import http.client
-import json
+import logging
 import queue
 import threading
 from collections.abc import Callable
@@ -15,45 +12,39 @@ from urllib.parse import quote
 
 from .....chance import chance
 from .....clock import monotonic
-from .....errors import HoldfastError, Misuse
+from .....errors import HoldfastError, Misuse, Unavailable
 from .....messages import get_logger
 from .....thread_queue import ThreadQueue
 from ...store import Document, DocumentWatch, Throttled
-from .api import ApiConnection, ApiServer, parsed
+from ..http_client import HttpConnection, HttpReply
+from .api import ApiServer, fields, is_lease
 from .lease import KEY, PREFIX, document_in, label_of
 
 log = get_logger("holdfast.kubernetes")
 
 CONNECT_S = 10.0
-"""The timeout, in seconds, for connecting to the Kubernetes API server. The same timeout applies again to the
-start of the server's response.
-"""
+"""The timeout for connecting, and again for the start of the response."""
 
 STREAM_S = 240
-"""How many seconds one Kubernetes watch request stays open. It is then replaced by a new one, which leaves out the
-objects that this client no longer needs.
-"""
+"""How long one watch request stays open. The next one leaves out the Leases that are no longer needed."""
 
 LINGER_S = 60.0
-"""For how many seconds a Kubernetes Lease object is still watched after this client has unsubscribed from it. The
-client may soon need the same lock again.
-"""
+"""How long a Lease is still watched after `unfollow`, since the client may soon need it again."""
 
 LONGEST_PAUSE_S = 10.0
-"""The upper limit, in seconds, of the backoff before a failed Kubernetes watch request is retried."""
+"""The longest pause between two watch requests that fail, or that end sooner than this."""
 
 MOST_NAMED = 100
-"""The maximum number of Lease objects that one Kubernetes watch request selects individually. If more are needed, the
-request watches all of holdfast's objects in the namespace.
-"""
+"""For more Leases than this, a request watches all of holdfast's in the namespace."""
+
+SLOW = "cannot watch Kubernetes Lease objects, so this client may be slow to notice that a lock is free: %s"
 
 
 class LeaseWatch(DocumentWatch):
-    """A watch on Kubernetes Lease objects, which reports their changes from a background thread.
+    """A watch on Leases, with a thread of its own.
 
-    It has one watch request open at a time. Each new request starts with the objects' current state, so it
-    catches up on changes since the previous one. It never resumes from a resource version, which the server may
-    have discarded (410 Gone).
+    Each request starts with the current state of the Leases. It never resumes from a resource version, which the
+    server may have discarded (410 Gone).
     """
 
     def __init__(self, api: ApiServer, path: str, report: Callable[[str, Document | None], None]) -> None:
@@ -62,14 +53,10 @@ class LeaseWatch(DocumentWatch):
         self._report = report
         self._mutex = threading.RLock()  # reentrant: a signal handler may call back into this object
         self._followed: dict[str, float | None] = {}
-        """The Kubernetes Lease objects to watch, keyed by the label that identifies each. The value is the time at
-        which this client unsubscribed from the object, or None while it is subscribed.
-        """
+        """For the label of each watched Lease, the time of `unfollow`, or None."""
         self._covers: Callable[[str], bool] = lambda label: False
-        """A function that takes the label of a Kubernetes Lease object, and returns whether the open watch
-        request includes that object.
-        """
-        self._connection: ApiConnection | None = None
+        """Whether the open request includes a label."""
+        self._connection: HttpConnection | None = None
         self._wake: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
         self._closed = False
@@ -95,50 +82,38 @@ class LeaseWatch(DocumentWatch):
             self._interrupt()
 
     def _interrupt(self) -> None:
-        """Abort the open watch request to Kubernetes, so that the watching thread sends a new one."""
+        """Abort the open request, so that the thread sends a new one."""
         self._wake.put(None)
         if self._connection is not None:
             self._connection.interrupt()
 
-    # The following methods run in the background thread that watches the API server.
-
     def _run(self) -> None:
         failures = 0
         while not self._closed:
-            pause_s = None if self._is_idle() else 0.0
+            pause_s, began = None if self._is_idle() else 0.0, monotonic()
             try:
                 if pause_s is not None:
                     self._stream()
-                    failures = 0
+                    if monotonic() - began < LONGEST_PAUSE_S:
+                        raise Unavailable("the reply ended early")
             except (HoldfastError, OSError, http.client.HTTPException) as error:
-                if self._wake.is_empty():
-                    # To restart or close the watch, another thread breaks the connection on purpose and puts an item in
-                    # the queue `_wake`. No item is there, so this error is a real failure.
-                    failures += 1
+                if self._wake.is_empty():  # else `_interrupt` has broken the connection
+                    failures = min(failures + 1, 10)
                     pause_s = min(LONGEST_PAUSE_S, 0.05 * 2**failures) * (0.5 + chance.random())
                     if isinstance(error, Throttled):
                         pause_s = max(pause_s, error.pause_s)
-                    log.log(
-                        30 if isinstance(error, Misuse) else 10,
-                        (
-                            "cannot watch Kubernetes Lease objects, so this client may be slow to notice that a lock "
-                            "is free: %s"
-                        ),
-                        error,
-                    )
-            except Exception:
-                log.exception(
-                    "the watch on Kubernetes Lease objects failed and will restart automatically; until "
-                    "then, this client may be slow to notice that a lock is free"
-                )
+                    log.log(logging.WARNING if isinstance(error, Misuse) else logging.DEBUG, SLOW, error)
+            except Exception as error:
+                log.exception(SLOW, error)
                 pause_s = LONGEST_PAUSE_S
+            if monotonic() - began > 3 * CONNECT_S:
+                failures = 0
             with contextlib.suppress(queue.Empty):
                 self._wake.get(pause_s)
             while not self._wake.is_empty():
                 self._wake.get(0)
 
     def _is_idle(self) -> bool:
-        """Return whether no Kubernetes Lease objects need to be watched any more."""
         with self._mutex:
             self._covers = lambda label: False
             oldest = monotonic() - LINGER_S
@@ -146,43 +121,35 @@ class LeaseWatch(DocumentWatch):
             return not self._followed
 
     def _stream(self) -> None:
-        """Send one watch request to the Kubernetes API server, and report each change that it streams back."""
-        connection = self._api.open_stream(CONNECT_S)
-        try:
-            with self._mutex:
-                if self._closed:
-                    return
-                labels = sorted(self._followed)
-                is_all = len(labels) > MOST_NAMED
-                selector = KEY if is_all else f"{KEY} in ({','.join(labels)})"
-                self._covers = lambda label: is_all or label in labels
-                self._connection = connection
-            # With resourceVersion=0, Kubernetes starts the watch with its cached state of the objects. That state may
-            # be slightly out of date, but all later changes follow in the stream.
-            path = f"{self._path}?watch=1&resourceVersion=0&timeoutSeconds={STREAM_S}&labelSelector={quote(selector)}"
-            reply = connection.start("GET", path, None, "", CONNECT_S)
-            if reply.status != 200:
-                if reply.status == 401:
-                    self._api.access.refused()
-                raise self._api.error(
-                    reply.status, parsed(reply.read()), reply.headers.get("Retry-After"), is_write=False
-                )
-            connection.wait_for_data(STREAM_S + CONNECT_S)
-            for line in reply:
-                self._handle(line)
-        finally:
-            with self._mutex:
-                self._connection = None
-            self._api.close_stream(connection)
+        """Send one watch request, and report each change until the response ends."""
+        with self._api.stream(CONNECT_S) as connection:
+            try:
+                with self._mutex:
+                    if self._closed:
+                        return
+                    labels = sorted(self._followed)
+                    is_all = len(labels) > MOST_NAMED
+                    selector = quote(KEY if is_all else f"{KEY} in ({','.join(labels)})")
+                    self._covers = lambda label: is_all or label in labels
+                    self._connection = connection
+                # With resourceVersion=0 the watch starts with the server's cache, which may be a little behind.
+                path = f"{self._path}?watch=1&resourceVersion=0&timeoutSeconds={STREAM_S}&labelSelector={selector}"
+                response = connection.start("GET", path, None, "", CONNECT_S)
+                if response.status != 200:
+                    if response.status == 401:
+                        self._api.access.refused()
+                    raise self._api.error(self._api.finish(connection, response), is_write=False)
+                connection.wait_for_data(STREAM_S + CONNECT_S)
+                for line in response:
+                    self._handle(HttpReply(200, response.headers, line))
+            finally:
+                with self._mutex:
+                    self._connection = None
 
-    def _handle(self, line: bytes) -> None:
-        """Parse one JSON line of the Kubernetes watch stream, and report the Lease object that was
-        added, modified or deleted.
-        """
-        event = json.loads(line)
-        kind, content = event["type"], event["object"]
-        if kind == "ERROR":
-            raise self._api.error(content.get("code", 500), content, None, is_write=False)
-        if kind in ("ADDED", "MODIFIED", "DELETED"):
-            key = content["metadata"]["name"].removeprefix(PREFIX)
-            self._report(key, None if kind == "DELETED" else document_in(content))
+    def _handle(self, line: HttpReply) -> None:
+        event = fields(line.json)
+        kind, lease = event.get("type"), fields(event.get("object"))
+        if kind not in ("ADDED", "MODIFIED", "DELETED") or not is_lease(lease):
+            raise Unavailable(f"{self._api} ended the watch: {lease.get('message') or line.excerpt}")
+        key = lease["metadata"]["name"].removeprefix(PREFIX)
+        self._report(key, None if kind == "DELETED" else document_in(lease))

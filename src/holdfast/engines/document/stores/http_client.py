@@ -1,0 +1,276 @@
+"""The HTTP client of the stores on Kubernetes and Consul."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import os
+import selectors
+import socket
+import ssl
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+from urllib.parse import SplitResult, urlsplit
+
+from ....clock import monotonic, wall
+from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
+from ....secret_url import SecretUrl
+from ...common.connection_pool import ConnectionPool
+from ...common.tls import reason
+from ..store import Throttled
+from .http_date import seconds_of
+
+MAX_CONNECTIONS = 8
+"""The size of a process's pool. Requests that wait for a change may open more connections."""
+
+LONGEST_PAUSE_S = 30.0
+"""A longer ``Retry-After`` is cut to this."""
+
+PAUSE_S = 0.5
+"""The pause after a refusal without ``Retry-After``."""
+
+
+class HttpAccess(ABC):
+    """The address of a server, and the credentials for it. The credentials may change at any time."""
+
+    server: str
+    """The server's URL."""
+    host_in_certificate: str = ""
+    """The name that the server's certificate has, if it is not the one in the URL."""
+    proxy: str = ""
+    """The URL of an HTTP proxy, or '' to connect directly."""
+    verifies: bool = True
+    """Whether TLS checks the server's certificate."""
+
+    @abstractmethod
+    def headers(self) -> Mapping[str, str]:
+        """Return the headers that authenticate a request."""
+
+    @abstractmethod
+    def tls(self) -> ssl.SSLContext:
+        """Return the TLS settings for a new connection."""
+
+    def log_in(self, timeout_s: float) -> None:  # noqa: B027
+        """Get the credentials for the next request, if that can take time."""
+
+    def refused(self) -> None:  # noqa: B027
+        """Note that the server has refused the credentials."""
+
+
+class HttpReply(NamedTuple):
+    """A reply of the server, or of whatever stands in front of it."""
+
+    status: int
+    headers: http.client.HTTPMessage
+    data: bytes
+
+    @property
+    def json(self) -> Any:
+        """The parsed content, or None if it is not JSON."""
+        try:
+            return json.loads(self.data)
+        except (ValueError, RecursionError):
+            return None
+
+    @property
+    def excerpt(self) -> str:
+        """The status and the start of the content, as one line for a message."""
+        return f"HTTP status {self.status} {' '.join(self.data[:300].decode(errors='replace').split())}".strip()
+
+    @property
+    def pause_s(self) -> float:
+        """The seconds that ``Retry-After`` asks for, as a number or a date, or 0."""
+        asked = self.headers.get("Retry-After", "").strip()
+        if asked.isascii() and asked.isdigit():
+            return min(float(asked), LONGEST_PAUSE_S)
+        now = seconds_of(self.headers.get("Date")) or wall()
+        return max(0.0, min((seconds_of(asked) or 0.0) - now, LONGEST_PAUSE_S))
+
+
+class HttpClient:
+    """The connections of one process to a server. ``service`` names it in messages."""
+
+    def __init__(self, service: str, access: HttpAccess) -> None:
+        self.access = access
+        self._service = service
+        self._pool = self._new_pool()
+        self._waiting: set[HttpConnection] = set()
+        self._paused_until = 0.0
+
+    def __str__(self) -> str:
+        return f"{self._service} at {self.access.server}"
+
+    def _new_pool(self) -> ConnectionPool[HttpConnection]:
+        return ConnectionPool(MAX_CONNECTIONS, self._connect, str(self))
+
+    def _connect(self, timeout_s: float) -> HttpConnection:
+        try:
+            return HttpConnection(self._service, self.access, timeout_s)
+        except HoldfastError:
+            raise
+        except (OSError, http.client.HTTPException) as error:  # a proxy may answer CONNECT with anything
+            raise Unavailable(f"{self} cannot be reached: {reason(error) or type(error).__name__}") from error
+
+    def _prepare(self, timeout_s: float) -> None:
+        if (left_s := self._paused_until - monotonic()) > 0:
+            raise Throttled(f"{self} has asked for a pause, of which {left_s:.1f} s are left", left_s)
+        self.access.log_in(timeout_s)
+
+    def exchange(
+        self, method: str, path: str, body: Any, timeout_s: float, *, accept: str = "", waits: bool = False
+    ) -> HttpReply:
+        """Send a request with ``body`` as JSON, and return the reply, whatever its status.
+
+        A request that ``waits`` for a change does not queue for a connection, and `close` interrupts it. Raises
+        `Unavailable` if nothing was sent, as during the pause that a refusal has asked for, and else an `OSError`.
+        """
+        until = monotonic() + timeout_s
+        self._prepare(timeout_s)
+        pool = self._pool  # `close` may replace it meanwhile
+        connection = pool.take(max(0.001, until - monotonic()), waits=not waits)
+        try:
+            if waits:
+                self._waiting.add(connection)
+            return self.finish(connection, connection.start(method, path, body, accept, until - monotonic()))
+        except BaseException:  # after an interrupt, the reply may still arrive on this connection
+            connection.close()
+            raise
+        finally:
+            self._waiting.discard(connection)
+            pool.give_back(connection)
+
+    def finish(self, connection: HttpConnection, response: http.client.HTTPResponse) -> HttpReply:
+        """Read the rest of a response, and note the pause that it asks for."""
+        try:
+            reply = HttpReply(response.status, response.headers, response.read())
+        except http.client.HTTPException as error:
+            raise ConnectionError(f"the reply was cut off: {error!r}") from error
+        if response.will_close:
+            connection.close()
+        if reply.status >= 400 and reply.pause_s:
+            self._paused_until = max(self._paused_until, monotonic() + reply.pause_s)
+        return reply
+
+    def outage(self, reply: HttpReply, *, is_write: bool) -> HoldfastError:
+        """Return the error for a reply that is not the service's own. A write may have got through nevertheless."""
+        text = f"{self} did not answer itself; check the address, and any proxy in front of it: {reply.excerpt}"
+        return OutcomeUnknown(text) if is_write else Throttled(text, reply.pause_s or PAUSE_S)
+
+    @contextlib.contextmanager
+    def stream(self, timeout_s: float) -> Iterator[HttpConnection]:
+        """Open a connection outside the pool, for a response that goes on for long."""
+        self._prepare(timeout_s)
+        connection = self._connect(timeout_s)
+        try:
+            self._waiting.add(connection)
+            yield connection
+        finally:
+            self._waiting.discard(connection)
+            connection.close()
+
+    def close(self) -> None:
+        """Close all connections. Later requests open new ones."""
+        for connection in list(self._waiting):
+            connection.interrupt()
+        self._pool.close()
+        self._pool = self._new_pool()
+
+    def abandon(self) -> None:
+        """Close the connections that a forked child has inherited. The parent can still use them."""
+        for connection in {*self._pool, *self._waiting}:
+            connection.abandon()
+        self._waiting.clear()
+        self._pool = self._new_pool()
+
+
+def _split(address: str, what: str, schemes: tuple[str, ...]) -> tuple[SplitResult, str, int]:
+    """Return a URL's parts, host and port, or raise `Misuse`."""
+    with contextlib.suppress(ValueError):  # that error may quote part of a password
+        url = urlsplit(address)
+        if url.scheme in schemes and url.hostname:
+            return url, url.hostname, url.port or (443 if url.scheme == "https" else 80)
+    forms = " or ".join(f"{scheme}://host:port" for scheme in schemes)
+    raise Misuse(f"the address of {what} must have the form {forms}, not {SecretUrl(address)!r}")
+
+
+class HttpConnection:
+    """A connection that one thread uses at a time."""
+
+    def __init__(self, service: str, access: HttpAccess, timeout_s: float) -> None:
+        self.closed = False
+        self.idle_since = monotonic()
+        self._access = access
+        url, host, port = _split(access.server, service, ("https", "http"))
+        self._prefix = url.path.rstrip("/")
+        if access.proxy:
+            _, proxy_host, proxy_port = _split(access.proxy, f"the proxy for {service}", ("http",))
+            self._http = http.client.HTTPConnection(proxy_host, proxy_port, timeout=timeout_s)
+            self._http.set_tunnel(host, port)
+        else:
+            self._http = http.client.HTTPConnection(host, port, timeout=timeout_s)
+        self._http.auto_open = 0  # an automatic reconnect by http.client would not use TLS
+        tls = access.tls() if url.scheme == "https" else None
+        try:
+            self._http.connect()
+            if tls is not None:
+                self._http.sock = tls.wrap_socket(self._socket, server_hostname=access.host_in_certificate or host)
+        except BaseException:
+            self._http.close()
+            raise
+
+    @property
+    def _socket(self) -> socket.socket:
+        found: socket.socket | None = self._http.sock
+        if found is None:
+            raise ConnectionResetError("the connection to the server is closed")
+        return found
+
+    def start(self, method: str, path: str, body: Any, accept: str, timeout_s: float) -> http.client.HTTPResponse:
+        """Send a request, and return the response as soon as its headers have arrived."""
+        self._socket.settimeout(max(0.001, timeout_s))
+        headers = {"Accept": accept or "application/json", "User-Agent": "holdfast", **self._access.headers()}
+        text = None
+        if body is not None:
+            text, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
+        try:
+            self._http.request(method, self._prefix + path, text, headers)
+            return self._http.getresponse()
+        except http.client.HTTPException as error:
+            raise ConnectionError(f"the server's reply is not valid HTTP: {error!r}") from error
+
+    def wait_for_data(self, timeout_s: float) -> None:
+        """Prepare the socket for a long wait: set its timeout, and turn on TCP keepalive."""
+        self._socket.settimeout(timeout_s)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in (("TCP_KEEPIDLE", 15), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
+            if hasattr(socket, option):
+                self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+
+    def is_fresh(self) -> bool:
+        """Return whether the server has neither closed this idle connection nor sent anything."""
+        try:
+            with selectors.DefaultSelector() as selector:
+                selector.register(self._socket, selectors.EVENT_READ)
+                return not selector.select(0)
+        except (OSError, ValueError):
+            return False
+
+    def interrupt(self) -> None:
+        """Interrupt another thread that reads from this connection."""
+        found = self._http.sock
+        if found is not None:
+            with contextlib.suppress(OSError):  # the reply may have ended meanwhile
+                # `ssl.SSLSocket.shutdown` would remove the TLS layer while the other thread reads through it.
+                socket.socket.shutdown(found, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self.closed = True
+        self._http.close()
+
+    def abandon(self) -> None:
+        """Close the socket in a forked child. `close` would hang there if a thread was reading during the fork."""
+        self.closed = True
+        if self._http.sock is not None:
+            os.close(self._http.sock.detach())
