@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from waiting import hand_over
@@ -54,6 +55,34 @@ def test_the_server_deletes_documents_that_nobody_needs_any_more(client: Any) ->
 def test_without_change_streams_a_waiter_looks_from_time_to_time(tmp_path: Path) -> None:
     with servers.MongoServer(tmp_path, replica_set="") as server:
         hand_over(server.url)
+
+
+@pytest.mark.parametrize(("option", "tries"), [("", 1), ("&maxPoolSize=1", 0)])
+def test_a_watch_polls_if_its_stream_is_refused_or_would_take_the_only_connection(
+    mongodb_url: str, option: str, tries: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    reported: list[Any] = []
+    refusal = pymongo.errors.OperationFailure("not authorized", 13)
+    with (
+        mock.patch("holdfast.engines.document.stores.mongodb_watch.REFUSED_S", 1e6),
+        mock.patch.object(pymongo.collection.Collection, "aggregate", side_effect=refusal) as aggregate,
+        contextlib.closing(stores.MongoStore(mongodb_url + option)) as store,
+        contextlib.closing(store.watch(lambda _, found: reported.append(found and found.text))) as watch,
+    ):
+        store.read("key", 60)
+        watch.follow("key")
+        eventually(lambda: reported)
+        version = None
+        for text in ("1", "2"):
+            version = store.write("key", text, version, 60)
+            eventually(lambda text=text: text in reported)
+    assert aggregate.call_count == tries
+    assert sum(one.levelname == "WARNING" and "changeStream" in one.getMessage() for one in caplog.records) == tries
+
+
+def test_a_pause_that_cosmos_db_asks_for_is_kept() -> None:
+    refusal = pymongo.errors.OperationFailure("Error=16500, RetryAfterMs=1500, Details='TooManyRequests'", 16500)
+    assert stores._converted(refusal, writes=True).pause_s == 1.5
 
 
 def test_a_server_that_is_killed_forgets_no_lock(tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import re
 import threading
 from collections.abc import Callable, Generator, Sequence
 from datetime import UTC
@@ -31,18 +32,19 @@ from ...common.facts import ServerAccess
 from ...common.urls import StoreUrl
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore, DocumentWatch
+from ..store import Document, DocumentStore, DocumentWatch, Throttled
 from .mongodb_watch import MongoWatch
 
 log = get_logger("holdfast.mongodb")
 
 SILENCE_MS = 20_000
-"""The socket timeout for MongoDB connections, in milliseconds. Even an idle change stream replies more often than
-this, so it does not time out.
-"""
+"""The timeout of sockets. Even an idle change stream replies more often."""
 
 REFUSED = (13, 18, 8000)
 """The MongoDB error codes for a missing permission or a failed login."""
+
+THROTTLED = 16500
+"""Cosmos DB's code for too many requests."""
 
 NO_COMMAND = (59, 115, 303)
 """The error codes for a command that the server lacks, as servers before 4.4.2 lack ``hello``."""
@@ -132,9 +134,7 @@ class MongoStore(DocumentStore):
         return None if told is None else float(told.replace(tzinfo=UTC).timestamp())
 
     def _clean_up(self, documents: Any) -> None:
-        """Create a TTL index on the collection ``documents``, so that MongoDB itself deletes expired documents.
-        Log a warning if that fails.
-        """
+        """Create the TTL index by which MongoDB deletes old documents."""
         try:
             documents.create_index("expires", expireAfterSeconds=0)
         except OperationFailure as error:
@@ -142,8 +142,6 @@ class MongoStore(DocumentStore):
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
         return MongoWatch(lambda: self._documents(opens=False), report)
-
-    # The following methods manage the pymongo client.
 
     @contextlib.contextmanager
     def _call(self, timeout_s: float, *, writes: bool = False) -> Generator[Any]:
@@ -154,7 +152,7 @@ class MongoStore(DocumentStore):
             raise _converted(error, writes) from error
 
     def _documents(self, *, opens: bool = True) -> Any:
-        """Return the MongoDB collection in which holdfast stores its locks and values. Connect first if necessary."""
+        """Return the collection, and connect first if necessary."""
         with self._mutex:
             if self._client is None:
                 if self._is_closed and not opens:
@@ -194,9 +192,6 @@ def _text(error: PyMongoError) -> str:
 
 
 def _converted(error: PyMongoError, writes: bool) -> HoldfastError:
-    """Convert a PyMongo exception into the matching holdfast exception. ``writes`` says whether the
-    failed request was a write.
-    """
     text = _text(error)
     code = error.code if isinstance(error, OperationFailure) else None
     if code in REFUSED:
@@ -204,6 +199,9 @@ def _converted(error: PyMongoError, writes: bool) -> HoldfastError:
             f"{text}; holdfast needs the role readWrite on its MongoDB database, so grant that role to the "
             "database user"
         )
+    if code == THROTTLED:
+        asked = re.search(r"RetryAfterMs=(\d{1,5})", text)
+        return Throttled(text, int(asked[1]) / 1000 if asked else 0.2)
     if not writes or isinstance(error, (ServerSelectionTimeoutError, ConfigurationError)):
         return Unavailable(text)
     return OutcomeUnknown(text)
@@ -247,5 +245,5 @@ def _access(url: str, where: str) -> ServerAccess:
     address, _, query = url.lower().partition("?")
     has_tls = address.startswith("mongodb+srv://") or "tls=true" in query or "ssl=true" in query
     is_checked = not any(option in query for option in ("tlsinsecure=true", "tlsallowinvalid"))
-    hosts = tuple(server.rpartition(":")[0] or server for server in where.split(","))
+    hosts = tuple(re.sub(r":\d+$", "", server) for server in where.split(","))
     return ServerAccess(hosts, "@" in address or "authmechanism=" in query, has_tls, has_tls and is_checked)

@@ -2,7 +2,7 @@
 
 The server filters the stream by a fixed list of documents. So the stream must be restarted to watch one more document.
 
-Change streams need a replica set. On a standalone server, the documents are polled instead.
+Where there is no stream, as on a standalone server, the documents are polled.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from typing import Any
 import pymongo
 from pymongo.errors import OperationFailure, PyMongoError
 
+from ....clock import monotonic
 from ....errors import HoldfastError
 from ....messages import get_logger
+from ....model import NEVER_S
 from ....thread_queue import ThreadQueue
 from ..store import Document, DocumentWatch
 
@@ -26,34 +28,32 @@ AWAIT_MS = 5_000
 """How long the server waits for a change before it replies that there is none."""
 
 POLL_S = 0.25
-"""The seconds between two polls of a MongoDB server that has no change streams. It is also the pause
-before a retry after an error.
-"""
+"""The seconds between two polls, and the pause after an error."""
+
+REFUSED_S = 30.0
+"""For how long a client polls after MongoDB has refused a stream for another reason than `NO_STREAMS`."""
+
+LEAST_POOL = 4
+"""A stream occupies a connection, so a client with a smaller ``maxPoolSize`` polls."""
 
 READ_S = 5.0
 """How long one request may take."""
 
 NO_STREAMS = (59, 115, 136, 303, 40324, 40573)
-"""The MongoDB error codes which mean that change streams are unavailable. The server does not support them, has them
-switched off, or is not part of a replica set.
-"""
+"""The codes of a server that lacks change streams, has them switched off, or is not part of a replica set."""
 
 
 class MongoWatch(DocumentWatch):
-    """A watch that reports changes to documents in a MongoDB collection, from a background thread."""
-
-    # `documents` is a function that returns the MongoDB collection. It raises an error if the store's
-    # connections have been closed.
+    """A watch with a thread of its own. ``documents`` returns the collection, or raises if the store is closed."""
 
     def __init__(self, documents: Callable[[], Any], report: Callable[[str, Document | None], None]) -> None:
         self._documents = documents
         self._report = report
         self._followed: set[str] = set()
-        self._covered: set[str] = set()
-        """The keys of the documents that the open MongoDB change stream watches."""
         self._cursor_id = 0
-        """The server-side cursor id of the open MongoDB change stream."""
-        self._has_streams = True
+        """The id of the open stream, or 0."""
+        self._polls_until = -NEVER_S
+        self._has_warned = False
         self._wake: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
         self._is_closed = False
@@ -80,71 +80,67 @@ class MongoWatch(DocumentWatch):
             documents.database.command("killCursors", documents.name, cursors=[cursor_id])
 
     def _run(self) -> None:
+        versions: dict[str, Any] = {}
         while not self._is_closed:
+            if not (keys := set(self._followed)):
+                self._wake.get()
+                continue
             try:
-                if not self._followed:
-                    self._wake.get()
-                elif self._has_streams:
-                    self._listen(self._documents())
+                documents = self._documents()
+                most = documents.database.client.options.pool_options.max_pool_size
+                if monotonic() < self._polls_until or (most or LEAST_POOL) < LEAST_POOL:
+                    versions = self._read(documents, keys, versions)
                 else:
-                    self._poll(self._documents())
+                    versions = {}
+                    self._listen(documents, keys)
             except (PyMongoError, HoldfastError) as error:
-                if isinstance(error, OperationFailure) and error.code in NO_STREAMS:
-                    log.info("polling for changes every %g s, because this MongoDB has no change streams", POLL_S)
-                    self._has_streams = False
-                elif self._followed <= self._covered:
-                    log.debug("the MongoDB change stream broke, and will be opened again: %s", error)
-                    self._pause()
+                log.debug("cannot watch MongoDB, and will try again: %s", error)
+            if self._followed <= keys:
+                self._pause()
 
     def _pause(self) -> None:
         with contextlib.suppress(Exception):
             self._wake.get(POLL_S)
 
-    def _listen(self, documents: Any) -> None:
-        """Open a MongoDB change stream on the collection ``documents``. Report the current state of each watched
-        document, and then every change to it.
-        """
-        keys = set(self._followed)
+    def _listen(self, documents: Any, keys: set[str]) -> None:
+        """Report the documents with these keys, and then their changes, until the stream ends or lacks a key."""
         # By itself a stream starts after the last write, which a read does not show until a majority has it.
         with documents.database.client.start_session() as session:
             self._read(documents, keys, {}, session)
             start = {"startAtOperationTime": session.operation_time} if session.operation_time else {}
         changes: list[Any] = [{"$changeStream": start}, {"$match": {"documentKey._id": {"$in": sorted(keys)}}}]
-        with documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS) as stream:
-            self._covered, self._cursor_id = keys, stream.cursor_id
+        try:
+            stream = documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS)
+        except OperationFailure as error:
+            lacks = error.code in NO_STREAMS
+            self._polls_until = NEVER_S if lacks else monotonic() + REFUSED_S
+            (log.info if lacks or self._has_warned else log.warning)(
+                "polling every %g s, because MongoDB refuses a change stream, which takes a replica set and the "
+                "privilege changeStream: %s", POLL_S, error,
+            )  # fmt: skip
+            self._has_warned = True
+            return
+        with stream:
+            self._cursor_id = stream.cursor_id
             try:
                 while stream.alive and self._followed and self._followed <= keys and not self._is_closed:
-                    if (change := stream.try_next()) is not None:
+                    if "documentKey" in (change := stream.try_next() or {}):
                         self._report(change["documentKey"]["_id"], _document(change))
             finally:
                 self._cursor_id = 0
 
-    def _poll(self, documents: Any) -> None:
-        """Poll the MongoDB collection ``documents``, and report changes to the watched documents. This is the fallback
-        for servers without change streams.
-        """
-        versions: dict[str, Any] = {}
-        while self._followed and not self._is_closed:
-            self._read(documents, set(self._followed), versions)
-            self._pause()
-
-    def _read(self, documents: Any, keys: set[str], versions: dict[str, Any], session: Any = None) -> None:
-        """Read the documents with these ``keys`` from MongoDB, and pass each changed one to this
-        watch's ``report`` callback.
-
-        ``versions`` maps each key to the version that was last reported. This method updates it.
-        """
+    def _read(self, documents: Any, keys: set[str], versions: dict[str, Any], session: Any = None) -> dict[str, Any]:
+        """Report the documents whose versions are not those in ``versions``, and return all their versions."""
         with pymongo.timeout(READ_S):
             found = {one["_id"]: one for one in documents.find({"_id": {"$in": sorted(keys)}}, session=session)}
-        for key in keys:
-            one = found.get(key)
-            version = None if one is None else one["version"]
+        now = {key: found[key]["version"] if key in found else None for key in keys}
+        for key, version in now.items():
             if versions.get(key, "") != version:
-                versions[key] = version
-                self._report(key, None if one is None else Document(one["text"], version))
+                self._report(key, None if version is None else Document(found[key]["text"], version))
+        return now
 
 
 def _document(change: dict[str, Any]) -> Document | None:
-    """Return the new content of a document from a MongoDB change stream event, or None if the document was deleted."""
+    """Return the document in an event, or None if it was deleted."""
     fields = change.get("fullDocument") or change.get("updateDescription", {}).get("updatedFields", {})
     return Document(fields["text"], fields["version"]) if "text" in fields else None
