@@ -215,6 +215,8 @@ def test_keys_of_all_partitions_are_listed_in_order(dynamodb_url: str, monkeypat
         ("dynamodb://eu-west-1/locks?create=1", "create= must be false or true"),
         ("dynamodb://eu-west-1/locks?endpoint=127.0.0.1:8000", "endpoint= must be a URL"),
         ("dynamodb://eu-west-1/locks?region=x", "has no option 'region'"),
+        ("dynamodb://eu-west-1/locks?endpoint=http://[::1", "endpoint= must be a URL"),
+        ("s3://locks?sse=AES256&kms_key=a", "sse= must be aws:kms or"),
         ("s3:///locks", "is not a valid S3 bucket name"),
         ("s3://Locks", "is not a valid S3 bucket name"),
         ("s3://locks?addressing=dns", "addressing= must be 'path'"),

@@ -1,51 +1,48 @@
-"""Code shared by the DynamoDB and S3 engines. It creates boto3 clients with short timeouts, and converts their
-errors to holdfast exceptions.
-"""
+"""What DynamoDB and S3 share: boto3 clients with short timeouts, and what their replies mean."""
 
 from __future__ import annotations
 
+import re
 import threading
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
+from urllib.parse import urlsplit
 
 import boto3  # pyright: ignore[reportMissingTypeStubs]
+from botocore import exceptions as boto  # pyright: ignore[reportMissingTypeStubs]
 from botocore.config import Config  # pyright: ignore[reportMissingTypeStubs]
-from botocore.exceptions import (  # pyright: ignore[reportMissingTypeStubs]
-    BotoCoreError,
-    ClientError,
-    ConnectionClosedError,
-    ConnectTimeoutError,
-    EndpointConnectionError,
-    HTTPClientError,
-    ProxyConnectionError,
-)
+from botocore.parsers import ResponseParserError  # pyright: ignore[reportMissingTypeStubs]
+from urllib3.exceptions import HTTPError
 
+from ....clock import monotonic
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
+from ...common.facts import ServerAccess
+from ...common.tls import reason
 from ...common.urls import StoreUrl
 from ..store import Throttled
-from .http_date import seconds_of
+from .http_date import pause_of, seconds_of
 
 TIMEOUTS_S = (2, 8, 32)
-"""The available timeouts for AWS requests, in seconds. boto3 sets a timeout per client and not per call, so each of
-these timeouts gets its own boto3 client.
-"""
+"""boto3 has a timeout for each client and not for each call, so each of these gets a client."""
 
 CONNECTIONS = 16
 """Idle connections that each client keeps."""
 
 ATTEMPTS = 3
-"""The maximum number of attempts for a request when the server closes the connection without a reply."""
+"""How often a request is sent if the server closes the connection without a reply."""
 
 READS = ("get_item", "query", "get_object", "list_objects_v2")
-"""The requests that change nothing."""
 
 CONDITION_FAILED = ("ConditionalCheckFailedException", "PreconditionFailed", "412", "304")
-"""The codes for a condition that does not hold. Older releases of MinIO answer 304."""
+"""Older releases of MinIO answer 304."""
 
-THROTTLED = (
-    "ProvisionedThroughputExceededException", "RequestLimitExceeded", "SlowDown", "ThrottlingException",
-    "ThrottledException", "Throttling", "TooManyRequests", "TooManyRequestsException",
+PASSING = (
+    "BadDigest", "BandwidthLimitExceeded", "ConditionalRequestConflict", "IDPCommunicationError",
+    "LimitExceededException", "OperationAborted", "PriorRequestNotComplete", "ProvisionedThroughputExceededException",
+    "ReplicatedWriteConflictException", "RequestLimitExceeded", "RequestTimeout", "SlowDown", "TooManyRequests",
+    "TooManyRequestsException", "TransactionConflictException", "TransactionInProgressException",
 )  # fmt: skip
+"""The codes, besides those of throttling, for a request that was not executed and may succeed later."""
 
 REFUSED = (
     "AccessDenied", "AccessDeniedException", "IncompleteSignature", "InvalidAccessKeyId", "InvalidClientTokenId",
@@ -53,50 +50,92 @@ REFUSED = (
     "UnrecognizedClientException",
 )  # fmt: skip
 
+NOT_SENT = (boto.EndpointConnectionError, boto.ConnectTimeoutError, boto.ProxyConnectionError)
+
+NO_CREDENTIALS_YET = (boto.CredentialRetrievalError, boto.MetadataRetrievalError, RuntimeError)
+"""botocore raises `RuntimeError` if refreshed credentials have expired too."""
+
+BROKEN = (
+    boto.ConnectionError, boto.HTTPClientError, boto.IncompleteReadError, boto.ChecksumError, HTTPError,
+    ResponseParserError, UnicodeError, AttributeError,
+)  # fmt: skip
+"""A reply was lost or is unreadable. botocore's parsers raise the last three for what a proxy may send."""
+
+ERRORS = (boto.BotoCoreError, boto.ClientError, *NO_CREDENTIALS_YET, *BROKEN)
+
+_ENDPOINT = re.compile(r"https?://(\[[\w:.%]*:[\w:.%]*\][^][]*|[^][]+)")
+
+
+class RefusalError(Exception):
+    """A refusal by the service, with a code that the caller has expected."""
+
+    def __init__(self, code: str, reply: Mapping[str, Any]) -> None:
+        super().__init__(code)
+        self.code = code
+        self.reply = reply
+
 
 class AwsClients:
-    """The boto3 clients for one AWS service, created on first use.
+    """The boto3 clients for one service, created on first use.
 
-    boto3's own retries are turned off. Holdfast does the retrying, because it must know whether a failed
-    request may have been executed.
+    Their own retries are off, because holdfast must know whether a failed request may have been executed. ``rights``
+    names the permissions that holdfast needs. ``is_own`` tells a success of the service from what a proxy may send.
     """
 
-    def __init__(self, service: str, session: Any, settings: Mapping[str, str], s3: Mapping[str, str] | None = None):
+    def __init__(
+        self,
+        service: str,
+        session: Any,
+        settings: Mapping[str, str],
+        where: str,
+        rights: str,
+        is_own: Callable[[Mapping[str, Any]], bool],
+    ) -> None:
         self._service = service
+        self._given: Any = session
         self._session: Any = session
         self._settings = settings
-        self._s3 = s3
+        self._where = where
+        self._rights = rights
+        self._is_own = is_own
         self._clients: dict[int, Any] = {}
-        # A mutex is needed because boto3 sessions, unlike boto3 clients, are not thread-safe.
-        self._mutex = threading.RLock()
+        self._paused_until = 0.0
+        self._mutex = threading.RLock()  # boto3's sessions, unlike its clients, are not thread-safe
+        has_tls = not where.startswith("http://")
+        self.access = ServerAccess((urlsplit(where).hostname or where,), True, has_tls, has_tls)
 
-    def call(self, method: str, timeout_s: float, **arguments: Any) -> Any:
-        """Call ``method`` of the boto3 client, and return the reply.
+    def call(self, method: str, timeout_s: float, expected: Collection[str], **arguments: Any) -> Any:
+        """Call a method of the boto3 client, and return the reply, with its ``Body`` as text.
 
-        Servers close idle connections, so the call is retried after a `ConnectionClosedError`. If the retry of a read
-        fails, the retry's own error is raised. If the retry of a write fails, `ConnectionClosedError` is raised
-        instead. That tells the caller that the first attempt may have been executed.
+        Raises `RefusalError` for the ``expected`` codes, and else the errors of a `DocumentStore`. A request is sent
+        again if the connection was closed, as servers do with idle ones. A write then fails only as `OutcomeUnknown`.
         """
-        client = self.get(timeout_s)
-        broken: Exception | None = None
-        for _ in range(ATTEMPTS):
+        if (left_s := self._paused_until - monotonic()) > 0:
+            raise Throttled(f"{self._where} has asked for a pause, of which {left_s:.1f} s are left", left_s)
+        writes, attempts = method not in READS, 0
+        while True:
+            client, attempts = None, attempts + 1
             try:
-                return getattr(client, method)(**arguments)
-            except ConnectionClosedError as error:
-                broken = error
+                client = self.get(timeout_s)
+                reply = getattr(client, method)(**arguments)
+                if "Body" in reply:
+                    reply["Body"] = reply["Body"].read().decode()
             except ERRORS as error:
-                if code_of(error) in CONDITION_FAILED and "endpoint" in self._settings:
-                    # MinIO closes the connection without warning after a failed conditional
-                    # request, so do not reuse it.
-                    client.close()
-                if broken is None or method in READS:
-                    raise
-                break
-        assert broken is not None
-        raise broken
+                if isinstance(error, boto.ConnectionClosedError) and attempts < ATTEMPTS:
+                    continue
+                code = code_of(error)
+                if client and code in CONDITION_FAILED and "endpoint" in self._settings:
+                    client.close()  # MinIO closes this connection without a warning
+                failure = self.converted(error, self._rights, writes)
+                if writes and attempts > 1:
+                    raise OutcomeUnknown(*failure.args) from error
+                raise (RefusalError(code, _reply_in(error)) if code in expected else failure) from error
+            if not self._is_own(reply):
+                raise self._outage(reply, writes)
+            return reply
 
     def get(self, timeout_s: float) -> Any:
-        """Return a cached or new boto3 client whose calls time out after about ``timeout_s`` seconds at most."""
+        """Return a boto3 client whose calls time out after about ``timeout_s`` seconds at most."""
         wait_s = max((one for one in TIMEOUTS_S if one <= timeout_s), default=TIMEOUTS_S[0])
         client = self._clients.get(wait_s)
         if client is None:
@@ -111,14 +150,13 @@ class AwsClients:
         config = Config(
             connect_timeout=wait_s,
             read_timeout=wait_s,
-            retries={"total_max_attempts": 1},
+            retries={"total_max_attempts": 1, "mode": "legacy"},  # only this mode reports a wrong CRC of DynamoDB
             max_pool_connections=CONNECTIONS,
             user_agent_extra="holdfast",
-            # Servers from other vendors do not support the newer checksums that AWS has introduced, so use checksums
-            # only where they are required.
+            # Servers of other vendors lack AWS's newer checksums.
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
-            s3=self._s3,
+            s3={"addressing_style": self._settings.get("addressing", "auto")},
         )
         client = self._session.client(
             self._service,
@@ -130,62 +168,83 @@ class AwsClients:
         return client
 
     def forget(self) -> None:
-        """Discard the cached boto3 clients, so that new ones are created when they are next needed."""
+        """Discard the clients without closing their connections."""
         self._clients = {}
 
+    def _look_again(self) -> None:
+        """Have the next call look for credentials anew. A client keeps those that it found first, even none."""
+        with self._mutex:
+            clients, self._clients, self._session = self._clients, {}, self._given
+        for client in clients.values():
+            client.close()
 
-def _send_at_once(request: Any, **_: Any) -> None:
-    """Remove the ``Expect: 100-continue`` header from a boto3 request, so that its body is sent at once.
+    def _outage(self, reply: Mapping[str, Any], writes: bool) -> HoldfastError:
+        text = (
+            f"{self._where} did not answer itself; check the address, and any proxy in front of it: "
+            f"HTTP status {_status(reply)}"
+        )
+        return OutcomeUnknown(text) if writes else Throttled(text, 0.5)
 
-    The header is meant for large uploads. It costs a round trip, and some servers close the connection after it.
-    """
-    if "Expect" in request.headers:
-        del request.headers["Expect"]
-
-
-def converted(error: Exception, where: str, rights: str, writes: bool) -> HoldfastError:
-    """Convert the boto3 exception ``error`` to a holdfast exception, and return it.
-
-    ``rights`` names the permissions that holdfast needs, for the message if access was denied. ``writes`` says whether
-    the failed request was a write.
-    """
-    response: dict[str, Any] = getattr(error, "response", None) or {}
-    text = f"{where}: {response.get('Error', {}).get('Message') or error}"
-    if isinstance(error, ClientError):
-        code, status = code_of(error), response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
-        if code in THROTTLED or status == 429:
-            return Throttled(text, 1.0 if code == "SlowDown" else 0.2)
+    def converted(self, error: Exception, rights: str, writes: bool) -> HoldfastError:
+        """Return the error of a `DocumentStore` for one of `ERRORS`, and prepare for the next call."""
+        reply, code = _reply_in(error), code_of(error)
+        text = f"{self._where}: {reply.get('Error', {}).get('Message') or reason(error)}"
+        status, headers = _status(reply), headers_of(reply)
+        if pause_s := pause_of(headers.get("retry-after", ""), headers.get("date")):
+            self._paused_until = monotonic() + pause_s
+        if code in PASSING or "Throttl" in code or status == 429:
+            return Throttled(text, pause_s or {"SlowDown": 1.0, "ConditionalRequestConflict": 0.05}.get(code, 0.2))
+        if isinstance(error, NOT_SENT + NO_CREDENTIALS_YET):
+            return Unavailable(text)
+        if isinstance(error, BROKEN) or (code and (status >= 500 or code == "RequestTimeoutException")):
+            return OutcomeUnknown(text) if writes else Unavailable(text)
+        if reply and not code:
+            return self._outage(reply, writes)
+        if reply and code not in REFUSED and not code.startswith("ExpiredToken"):
+            return HoldfastError(text)
+        self._look_again()
         if code in REFUSED:
             return Misuse(
                 f"{text}; AWS refused the request, so check the credentials and permissions: holdfast needs {rights}"
             )
-        if code.startswith("ExpiredToken"):  # a retry may succeed once the application refreshes its credentials
+        if reply:
             return Unavailable(text)
-        if 400 <= status < 500:
-            return HoldfastError(text)
-        return OutcomeUnknown(text) if writes else Unavailable(text)
-    if isinstance(error, (EndpointConnectionError, ConnectTimeoutError, ProxyConnectionError)):
-        return Unavailable(text)
-    if isinstance(error, HTTPClientError):
-        return OutcomeUnknown(text) if writes else Unavailable(text)
-    return Misuse(
-        f"{text}: check that boto3 has a valid region and credentials. They come from the URL's options, the "
-        "AWS_* environment variables or ~/.aws"
-    )
+        return Misuse(
+            f"{text}: check that boto3 has a valid region and credentials. They come from the URL's options, the "
+            "AWS_* environment variables or ~/.aws"
+        )
+
+
+def _send_at_once(request: Any, **_: Any) -> None:
+    """Remove ``Expect: 100-continue``. It costs a round trip, and some servers close the connection after it."""
+    if "Expect" in request.headers:
+        del request.headers["Expect"]
+
+
+def _reply_in(error: Exception) -> dict[str, Any]:
+    return getattr(error, "response", None) or {}
+
+
+def _status(reply: Mapping[str, Any]) -> int:
+    return int(reply.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
+
+
+def headers_of(reply: Mapping[str, Any]) -> dict[str, str]:
+    """Return the headers of a reply, with their names in lower case."""
+    return dict(reply.get("ResponseMetadata", {}).get("HTTPHeaders", {}))
 
 
 def code_of(error: Exception) -> str:
-    """Return the code by which AWS names an error."""
-    response: dict[str, Any] = getattr(error, "response", None) or {}
-    return str(response.get("Error", {}).get("Code", ""))
+    """Return the code by which the service names an error, or '' if the error is not the service's own."""
+    reply = _reply_in(error)
+    code = str(reply.get("Error", {}).get("Code") or "")
+    # If the content has no code, botocore puts the HTTP status there.
+    return "" if code.isdigit() and "x-amz-request-id" not in headers_of(reply) else code
 
 
 def time_of(reply: Mapping[str, Any]) -> float | None:
     """Return the server's time when it sent a reply."""
-    return seconds_of(reply.get("ResponseMetadata", {}).get("HTTPHeaders", {}).get("date"))
-
-
-ERRORS = (BotoCoreError, ClientError)
+    return seconds_of(headers_of(reply).get("date"))
 
 
 def parse(url: str, options: Collection[str]) -> StoreUrl:
@@ -196,6 +255,6 @@ def parse(url: str, options: Collection[str]) -> StoreUrl:
             "the credentials from environment variables, from ~/.aws, or from the machine's IAM role"
         )
     parts = StoreUrl(url, options)
-    if not (endpoint := parts.options.get("endpoint", "http://")).startswith(("http://", "https://")):
+    if not _ENDPOINT.fullmatch(endpoint := parts.options.get("endpoint", "http://aws")):
         raise Misuse(f"endpoint= must be a URL like http://127.0.0.1:9000, not {shown(endpoint)}")
     return parts

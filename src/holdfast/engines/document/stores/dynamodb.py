@@ -4,25 +4,22 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 from zlib import crc32
 
-from ....clock import monotonic, wall
+from ....clock import wall
 from ....errors import Misuse, shown
 from ....messages import get_logger
-from ...common.facts import ServerAccess
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore
+from ..store import Document, DocumentStore, Throttled
 from . import aws
 
 log = get_logger("holdfast.dynamodb")
 
 SLOTS = 8
-"""The number of DynamoDB partitions over which holdfast spreads its data. One partition can handle
-about 1000 writes a second.
-"""
+"""Over how many of DynamoDB's partitions the documents are spread. Each takes about 1000 writes a second."""
 
 PAGE = 200
 """The maximum number of keys that one query reads from a DynamoDB partition."""
@@ -83,10 +80,9 @@ class DynamoStore(DocumentStore):
         settings = {name: value for name, value in settings.items() if value}
         self.table = table
         self._creates = create
-        self._clients = aws.AwsClients("dynamodb", session, settings)
         self._where = settings.get("endpoint") or f"DynamoDB in {settings.get('region', 'the default region')}"
-        has_tls = not self._where.startswith("http://")
-        self.access = ServerAccess((self._where,), True, has_tls, has_tls)
+        self._clients = aws.AwsClients("dynamodb", session, settings, self._where, RIGHTS, _is_own)
+        self.access = self._clients.access
 
     @property
     def where(self) -> str:
@@ -104,8 +100,7 @@ class DynamoStore(DocumentStore):
         new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
         item = {**_key(key), "text": {"S": text}, "version": {"S": new}}
         if (kept_s := keep_s(key, text)) is not None:
-            # The local clock is accurate enough for the expiry time, because AWS rejects requests from a machine whose
-            # clock is off by more than a few minutes.
+            # The local clock will do, since AWS refuses a client whose clock is off by more than a few minutes.
             item["expires"] = {"N": str(round(wall() + kept_s))}
         return new if self._change("put_item", version, timeout_s, Item=item) else None
 
@@ -114,10 +109,7 @@ class DynamoStore(DocumentStore):
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         found: list[str] = []
-        complete = "~"
-        """`found` has every matching key up to this one. "~" sorts after all keys, so at first there is no limit. If
-        DynamoDB returns only the first page of a query, the limit drops to that page's last key.
-        """
+        complete = "~"  # `found` has every key up to this one, which at first sorts after all keys
         for slot in range(SLOTS):
             values = {":s": {"N": str(slot)}, ":a": {"S": max(prefix, after)}, ":b": {"S": f"{prefix}~"}}
             reply = self._call(
@@ -139,13 +131,8 @@ class DynamoStore(DocumentStore):
     def rough_time(self, timeout_s: float) -> float | None:
         return aws.time_of(self._call("get_item", timeout_s, Key=_key(LAYOUT_KEY)))
 
-    # The following helpers send the requests to DynamoDB.
-
     def _change(self, method: str, version: Any, timeout_s: float, **arguments: Any) -> bool:
-        """Write or delete a DynamoDB item only if it still has the given ``version``. Return False if it does not.
-
-        ``method`` is the name of the boto3 method to call. ``version=None`` means that the item must not exist yet.
-        """
+        """Write or delete an item if it has ``version``, and return whether it had."""
         if version is None:
             condition: dict[str, Any] = {"ConditionExpression": "attribute_not_exists(slot)"}
         else:
@@ -155,28 +142,25 @@ class DynamoStore(DocumentStore):
                 "ExpressionAttributeValues": {":v": {"S": version}},
             }
         try:
-            self._call(method, timeout_s, writes=True, **arguments, **condition)
-        except _ConditionFailedError:
+            self._call(method, timeout_s, *aws.CONDITION_FAILED, **arguments, **condition)
+        except aws.RefusalError:
             return False
         return True
 
-    def _call(self, method: str, timeout_s: float, *, writes: bool = False, **arguments: Any) -> Any:
-        until = monotonic() + timeout_s
-        while True:
+    def _call(self, method: str, timeout_s: float, *expected: str, **arguments: Any) -> Any:
+        arguments |= {"TableName": self.table, "ReturnConsumedCapacity": "TOTAL"}
+        for is_created in (False, True):
             try:
-                return self._clients.call(method, until - monotonic(), TableName=self.table, **arguments)
-            except aws.ERRORS as error:
-                code = aws.code_of(error)
-                if code in aws.CONDITION_FAILED:
-                    raise _ConditionFailedError from None
-                if code != "ResourceNotFoundException":
-                    raise aws.converted(error, self._where, RIGHTS, writes) from error
+                return self._clients.call(method, timeout_s, (*expected, "ResourceNotFoundException"), **arguments)
+            except aws.RefusalError as refusal:
+                if refusal.code in expected:
+                    raise
+            if not is_created:
                 self._create()
+        raise Throttled(f"{self._where} does not show the new table {self.table} yet")
 
     def _create(self) -> None:
-        """Create the missing DynamoDB table and wait until it is usable. Raise `Misuse` unless the user has enabled
-        this with ``create=true``.
-        """
+        """Create the table and wait until it is usable, or raise `Misuse` if that was not asked for."""
         if not self._creates:
             raise Misuse(
                 f"{self._where} has no table {self.table}: add ?create=true to the URL, or run: "
@@ -187,14 +171,12 @@ class DynamoStore(DocumentStore):
             try:
                 client.create_table(TableName=self.table, **TABLE)
             except aws.ERRORS as error:
-                if aws.code_of(error) != "ResourceInUseException":
-                    # Raise every error except "the table already exists", which means that another
-                    # client has just created it.
+                if aws.code_of(error) != "ResourceInUseException":  # another client was first
                     raise
             attempts = {"Delay": 1, "MaxAttempts": round(CREATION_S)}
             client.get_waiter("table_exists").wait(TableName=self.table, WaiterConfig=attempts)
         except aws.ERRORS as error:
-            raise aws.converted(error, self._where, CREATION_RIGHTS, writes=False) from error
+            raise self._clients.converted(error, CREATION_RIGHTS, writes=False) from error
         try:
             cleaning = {"Enabled": True, "AttributeName": "expires"}
             client.update_time_to_live(TableName=self.table, TimeToLiveSpecification=cleaning)
@@ -209,10 +191,10 @@ class DynamoStore(DocumentStore):
         self._clients.forget()
 
 
-class _ConditionFailedError(Exception):
-    """Raised when a conditional write to DynamoDB fails because the item no longer has the expected version."""
+def _is_own(reply: Mapping[str, Any]) -> bool:
+    """Return whether DynamoDB sent a reply. boto3 takes any status 200 for a write that is done, or a missing item."""
+    return "ConsumedCapacity" in reply or "x-amz-json" in aws.headers_of(reply).get("content-type", "")
 
 
 def _key(key: str) -> dict[str, Any]:
-    """Return the DynamoDB primary key of the item that stores the document ``key``."""
     return {"slot": {"N": str(crc32(key.encode()) % SLOTS)}, "name": {"S": key}}

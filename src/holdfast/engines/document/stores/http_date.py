@@ -1,8 +1,13 @@
-"""Reads a server's time from the ``Date`` header of its reply."""
+"""Reads the headers ``Date`` and ``Retry-After``."""
 
 from __future__ import annotations
 
 from email.utils import mktime_tz, parsedate_tz
+
+from ....clock import wall
+
+LONGEST_PAUSE_S = 30.0
+"""A longer ``Retry-After`` is cut to this."""
 
 
 def seconds_of(date: str | None) -> float | None:
@@ -12,3 +17,11 @@ def seconds_of(date: str | None) -> float | None:
         return None if parts is None else float(mktime_tz(parts))
     except (ValueError, OverflowError):
         return None
+
+
+def pause_of(retry_after: str, date: str | None) -> float:
+    """Return the seconds that ``Retry-After`` asks for, as a number or a date, or 0."""
+    asked = retry_after.strip()
+    if asked.isascii() and asked.isdigit():
+        return min(float(asked), LONGEST_PAUSE_S)
+    return max(0.0, min((seconds_of(asked) or 0.0) - (seconds_of(date) or wall()), LONGEST_PAUSE_S))

@@ -9,27 +9,31 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
-from ....errors import Misuse, Unsupported, shown
-from ...common.facts import ServerAccess
+from ....errors import Misuse, Unavailable, Unsupported, shown
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore, Throttled
+from ..store import Document, DocumentStore
 from . import aws
 
-OPTIONS = ("endpoint", "region", "profile", "addressing", "folder")
+OPTIONS = ("endpoint", "region", "profile", "addressing", "folder", "sse", "kms_key")
 
-RIGHTS = "s3:GetObject and s3:PutObject on its objects, and s3:ListBucket on the bucket"
+RIGHTS = (
+    "s3:GetObject and s3:PutObject on its objects, and s3:ListBucket on the bucket; if the bucket's policy demands "
+    "encryption, add ?sse=AES256 or ?kms_key=KEY to the URL"
+)
+
+ENCRYPTIONS = ("AES256", "aws:kms", "aws:kms:dsse")
+
+MISSING = ("NoSuchKey", "404")
 
 SLOW = ("r2.cloudflarestorage.com",)
 """The S3-compatible services that allow at most one write per second to each object."""
 
 EMPTY_KEPT = 4096
-"""The maximum number of cached ETags of empty S3 objects. An empty object stands for deleted data, and its ETag
-is needed to overwrite it.
-"""
+"""How many ETags of empty objects a client remembers."""
 
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 
@@ -38,7 +42,7 @@ class S3Store(DocumentStore):
     """A document store that keeps holdfast's data as objects in one bucket of S3 or of an S3-compatible service.
 
     ``session`` is a `boto3.Session`, or a URL like ``s3://bucket/folder?region=eu-west-1``. ``addressing`` is boto3's
-    addressing style for the bucket: "path", "virtual" or "auto".
+    addressing style for the bucket: "path", "virtual" or "auto". ``sse`` and ``kms_key`` ask S3 for encryption.
     """
 
     name = "s3"
@@ -52,11 +56,14 @@ class S3Store(DocumentStore):
         region: str | None = None,
         endpoint: str | None = None,
         addressing: str = "auto",
+        sse: str = "",
+        kms_key: str = "",
     ) -> None:
         settings = {"region": region or "", "endpoint": endpoint or "", "addressing": addressing}
         if isinstance(session, str):
             url, session = aws.parse(session, OPTIONS), None
             bucket, folder, settings = url.server, url.literal_path("folder"), url.options
+            sse, kms_key = settings.get("sse", sse), settings.get("kms_key", kms_key)
         if folder and "folder" not in settings and {"", ".", ".."} & set(folder.split("/")):
             raise Misuse(
                 f"S3 takes the slashes and dots in the folder {shown(folder)} literally: leave out the needless ones, "
@@ -67,21 +74,24 @@ class S3Store(DocumentStore):
                 f"{shown(bucket)} is not a valid S3 bucket name; the URL must have the form s3://BUCKET/FOLDER"
             )
         settings = {name: value for name, value in settings.items() if value}
-        addressing = settings.pop("addressing", "auto")
+        addressing = settings.get("addressing", "auto")
         if addressing not in ("auto", "path", "virtual"):
             raise Misuse(f"the URL option addressing= must be 'path', 'virtual' or 'auto', not {shown(addressing)}")
+        if sse and sse not in ENCRYPTIONS[bool(kms_key) :]:
+            raise Misuse(f"sse= must be {' or '.join(ENCRYPTIONS[bool(kms_key) :])} here, not {shown(sse)}")
+        self._encryption = {"ServerSideEncryption": sse or "aws:kms"} if sse or kms_key else {}
+        if kms_key:
+            self._encryption["SSEKMSKeyId"] = kms_key
         self.bucket = bucket
         self._prefix = f"{folder or 'holdfast'}/"
-        self._clients = aws.AwsClients("s3", session, settings, {"addressing_style": addressing})
         self._where = settings.get("endpoint", "S3")
+        self._clients = aws.AwsClients("s3", session, settings, self._where, RIGHTS, self._is_own)
+        self.access = self._clients.access
         if self._where.rstrip("/").endswith(SLOW):
             self.write_every_s = 1.0
-        has_tls = not self._where.startswith("http://")
-        self.access = ServerAccess((self._where,), True, has_tls, has_tls)
+        self._has_ids = False
         self._empty: dict[str, str] = {}
-        """The ETag of each empty S3 object that this client has read, by key. An empty object stands for deleted data,
-        and its ETag is needed to overwrite it.
-        """
+        """The ETags of the empty objects that this client has read, by key."""
 
     @property
     def where(self) -> str:
@@ -93,45 +103,33 @@ class S3Store(DocumentStore):
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         try:
-            found = self._call("get_object", timeout_s, Key=self._prefix + key)
-            text = found["Body"].read().decode()
-        except _NoObjectError:
+            found = self._call("get_object", timeout_s, *MISSING, Key=self._prefix + key)
+        except aws.RefusalError:
             self._empty.pop(key, None)
             return None
-        except aws.ERRORS as error:  # the connection broke in the middle of the reply
-            raise aws.converted(error, self._where, RIGHTS, writes=False) from error
-        if text:
-            return Document(text, found["ETag"])
+        if found["Body"]:
+            return Document(found["Body"], found["ETag"])
         if len(self._empty) >= EMPTY_KEPT:
             self._empty.clear()
         self._empty[key] = found["ETag"]
         return None
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        """Write a document to S3 if it still has the given ``version``. See `DocumentStore.write`.
+        """See `DocumentStore.write`.
 
-        A deleted document remains in S3 as an empty object. Creating it again means overwriting that object, which
-        requires its ETag. If this client has not read the ETag yet, the write reports a conflict. The caller then reads
-        and retries, as after any conflict.
+        To create a deleted document again takes the ETag of its empty object. If this client has not read that, the
+        write reports a conflict, after which the caller reads and retries.
         """
         if version is None:
             version = self._empty.pop(key, None)
         condition = {"IfNoneMatch": "*"} if version is None else {"IfMatch": version}
         body = text.encode()
-        # A bucket with Object Lock refuses objects without a checksum. Use MD5, because all
-        # S3-compatible services support it.
+        # A bucket with Object Lock refuses objects without a checksum, and all compatible servers know MD5.
         checksum = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
+        arguments = {"Key": self._prefix + key, "Body": body, "ContentMD5": checksum, **condition, **self._encryption}
         try:
-            found = self._call(
-                "put_object",
-                timeout_s,
-                writes=True,
-                Key=self._prefix + key,
-                Body=body,
-                ContentMD5=checksum,
-                **condition,
-            )
-        except (_ConditionFailedError, _NoObjectError):
+            found = self._call("put_object", timeout_s, *MISSING, *aws.CONDITION_FAILED, **arguments)
+        except aws.RefusalError:
             return None
         return found["ETag"]
 
@@ -139,51 +137,42 @@ class S3Store(DocumentStore):
         return self.write(key, "", version, timeout_s) is not None
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
-        start = self._prefix + after
+        start = {"StartAfter": self._prefix + after}
         while True:
-            found = self._call("list_objects_v2", timeout_s, Prefix=self._prefix + prefix, StartAfter=start)
-            objects = found.get("Contents", [])
-            keys = [one["Key"].removeprefix(self._prefix) for one in objects if one["Size"]]
-            if keys or not found.get("IsTruncated"):
+            found = self._call("list_objects_v2", timeout_s, Prefix=self._prefix + prefix, **start)
+            keys = [one["Key"].removeprefix(self._prefix) for one in found.get("Contents", ()) if one["Size"]]
+            if keys or not found["IsTruncated"]:
                 return keys
-            start = objects[-1]["Key"]
+            if (token := found.get("NextContinuationToken")) in (None, start.get("ContinuationToken")):
+                raise Unavailable(f"{self._where} has cut a listing short, and does not say where it goes on")
+            start = {"ContinuationToken": token}
 
     def rough_time(self, timeout_s: float) -> float | None:
         try:
-            reply = self._call("get_object", timeout_s, Key=self._prefix + LAYOUT_KEY)
-            reply["Body"].read()  # so that the connection can be used again
-        except _NoObjectError as missing:
-            (reply,) = missing.args
-        except aws.ERRORS as error:
-            raise aws.converted(error, self._where, RIGHTS, writes=False) from error
-        return aws.time_of(reply)
+            return aws.time_of(self._call("get_object", timeout_s, *MISSING, Key=self._prefix + LAYOUT_KEY))
+        except aws.RefusalError as missing:
+            return aws.time_of(missing.reply)
 
-    def _call(self, method: str, timeout_s: float, *, writes: bool = False, **arguments: Any) -> Any:
+    def _call(self, method: str, timeout_s: float, *expected: str, **arguments: Any) -> Any:
+        codes = (*expected, "NoSuchBucket", "NotImplemented")
         try:
-            return self._clients.call(method, timeout_s, Bucket=self.bucket, **arguments)
-        except aws.ERRORS as error:
-            code = aws.code_of(error)
-            if code in aws.CONDITION_FAILED:
-                raise _ConditionFailedError from None
-            if code in ("NoSuchKey", "404"):
-                raise _NoObjectError(getattr(error, "response", {})) from None
-            if code == "ConditionalRequestConflict":  # another request for this object was being executed
-                raise Throttled(f"{self._where}: {error}", 0.05) from None
-            if code == "NoSuchBucket":
+            return self._clients.call(method, timeout_s, codes, Bucket=self.bucket, **arguments)
+        except aws.RefusalError as refusal:
+            if refusal.code in expected:
+                raise
+            if refusal.code == "NoSuchBucket":
                 raise Misuse(f"{self._where} has no bucket {self.bucket}: create it first") from None
-            if code == "NotImplemented":
-                raise Unsupported(
-                    f"{self._where} does not support conditional writes, so it cannot keep locks"
-                ) from None
-            raise aws.converted(error, self._where, RIGHTS, writes) from error
+            lacks = "conditional writes" + " or the encryption that was asked for" * bool(self._encryption)
+            raise Unsupported(f"{self._where} does not support {lacks}, so it cannot keep locks") from None
+
+    def _is_own(self, reply: Mapping[str, Any]) -> bool:
+        """Return whether S3 sent a reply. A web server has ETags too, and not every compatible server has ids."""
+        headers = aws.headers_of(reply)
+        has_id = "x-amz-request-id" in headers
+        if not has_id and (self._has_ids or "html" in headers.get("content-type", "")):
+            return False
+        self._has_ids |= has_id
+        return "ETag" in reply or "IsTruncated" in reply
 
     def abandon(self) -> None:
         self._clients.forget()
-
-
-class _ConditionFailedError(Exception):
-    """Raised if S3 rejects a conditional write because the object no longer has the expected version."""
-
-
-class _NoObjectError(Exception):
-    """Raised when the requested object does not exist in the S3 bucket. Its argument is the reply."""
