@@ -14,19 +14,16 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
-from ....clock import monotonic, wall
+from ....clock import monotonic
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ....secret_url import SecretUrl
 from ...common.connection_pool import ConnectionPool
 from ...common.tls import reason
 from ..store import Throttled
-from .http_date import seconds_of
+from .http_date import pause_of
 
 MAX_CONNECTIONS = 8
 """The size of a process's pool. Requests that wait for a change may open more connections."""
-
-LONGEST_PAUSE_S = 30.0
-"""A longer ``Retry-After`` is cut to this."""
 
 PAUSE_S = 0.5
 """The pause after a refusal without ``Retry-After``."""
@@ -82,11 +79,7 @@ class HttpReply(NamedTuple):
     @property
     def pause_s(self) -> float:
         """The seconds that ``Retry-After`` asks for, as a number or a date, or 0."""
-        asked = self.headers.get("Retry-After", "").strip()
-        if asked.isascii() and asked.isdigit():
-            return min(float(asked), LONGEST_PAUSE_S)
-        now = seconds_of(self.headers.get("Date")) or wall()
-        return max(0.0, min((seconds_of(asked) or 0.0) - now, LONGEST_PAUSE_S))
+        return pause_of(self.headers.get("Retry-After", ""), self.headers.get("Date"))
 
 
 class HttpClient:

@@ -116,7 +116,7 @@ class MongoWatch(DocumentWatch):
             self._polls_until = NEVER_S if lacks else monotonic() + REFUSED_S
             (log.info if lacks or self._has_warned else log.warning)(
                 "polling every %g s, because MongoDB refuses a change stream, which takes a replica set and the "
-                "privilege changeStream: %s", POLL_S, error,
+                "privilege changeStream: %.80s", POLL_S, error,
             )  # fmt: skip
             self._has_warned = True
             return
