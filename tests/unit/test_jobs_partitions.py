@@ -31,21 +31,21 @@ def run_next(partitions):
 
 
 def test_finished_partitions_are_not_searched_again_for_each_item(monkeypatch):
-    partitions, searched, take = loaded([200] + [1] * 99), [], OwnedPartition.take
+    partitions, searched, take = loaded([1] * 99 + [200]), [], OwnedPartition.take
     monkeypatch.setattr(OwnedPartition, "take", lambda part, *args: searched.append(part) or take(part, *args))
     ids = [run_next(partitions).items[0].id for _ in range(299)]
-    assert ids == [f"{number}/0" for number in range(99, 0, -1)] + [f"0/{i}" for i in range(200)]
+    assert ids == [f"{number}/0" for number in range(99)] + [f"99/{i}" for i in range(200)]
     assert len(searched) == 299 + 99
     assert partitions.idle
 
 
 def test_a_finished_partition_is_loaded_again_when_it_gets_new_items():
-    partitions = loaded([2, 1])
-    assert [run_next(partitions).items[0].id for _ in range(2)] == ["1/0", "0/0"]
-    partitions.reload(1)
-    assert run_next(partitions).items[0].id == "0/1"
+    partitions = loaded([1, 2])
+    assert [run_next(partitions).items[0].id for _ in range(2)] == ["0/0", "1/0"]
+    partitions.reload(0)
+    assert run_next(partitions).items[0].id == "1/1"
     task = run_next(partitions)
-    assert (task.partition, task.items) == (partitions.owned[1], ())
+    assert (task.partition, task.items) == (partitions.owned[0], ())
 
 
 def test_a_worker_sleeps_while_only_a_lost_partition_has_work(monkeypatch):

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from ..clock import monotonic
-from ..errors import HoldfastError, OutcomeUnknown, Unavailable
+from ..errors import HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from ..messages import get_logger
 from ..sync import Lease, Share
 from ..thread_queue import ThreadQueue
@@ -23,6 +23,7 @@ from .printing import OutputPrinter
 from .publisher import OUTAGE_S, InputPublisher
 from .records import JobRecords
 from .report import JobProgress, JobSettings, JobSummary
+from .sharing import WorkSharing
 from .state import JobCounters, JobState
 from .summary import summarize
 from .waiting import wait_for_input
@@ -77,6 +78,7 @@ class JobMember:
         self._most_items = 0
         self._summary = JobSummary(records.job, "finished", member=owner)
         self._partitions = OwnedPartitions(records, owner)
+        self._sharing = WorkSharing(command.batch)
         wake = partial(self._wake.put, None)
         self._runner = ItemRunner(records, command, settings, self._partitions, self._summary, tell, wake, printer)
         self._publisher = InputPublisher(records, given, self._partitions, settings.retry_dead)
@@ -150,7 +152,7 @@ class JobMember:
                 )
             for thread in threads:
                 _start(thread)
-            self._follow()
+            self._follow(share)
             if self._summary.status == "failed":
                 self._note_failures()
                 # The other members should not have to wait until this one's commands have exited.
@@ -176,8 +178,13 @@ class JobMember:
             self._records.change_notes(self._partitions.state, lambda notes: notes.with_failures(codes))
 
     def _join(self, state: JobState) -> Share:
-        hand_over = self._partitions.hand_over
-        return self._records.members(state).join(b"", self._assigned, hand_over, revoke_timeout_s=REVOKE_TIMEOUT_S)
+        return self._records.members(state).join(
+            b"",
+            self._assigned,
+            self._partitions.hand_over,
+            weight=self._settings.workers,
+            revoke_timeout_s=REVOKE_TIMEOUT_S,
+        )
 
     def _assigned(self, partition: int, lease: Lease) -> None:
         has_work = self._counters is not None and self._counters.is_unfinished(partition)
@@ -196,7 +203,7 @@ class JobMember:
         self._publisher.run(announced)
         self._wake.put(None)
 
-    def _follow(self) -> None:
+    def _follow(self, share: Share) -> None:
         """Follow the job's progress until it is finished or stopped, or this member has to quit."""
         delay_s = LOOK_MIN_S
         seen: JobCounters | None = None
@@ -206,6 +213,7 @@ class JobMember:
                 counters = self._look()
                 if counters is None:
                     return
+                self._share_work(share.member_id, counters)
                 delay_s = LOOK_MIN_S if counters != seen else min(delay_s * 1.5, LOOK_MAX_S)
                 seen, answered = counters, monotonic()
             except (Unavailable, OutcomeUnknown) as trouble:
@@ -262,6 +270,18 @@ class JobMember:
             commands, owned = len(self._partitions.commands), len(self._partitions.owned)
             self._show(JobProgress(counters.items, counters.done, counters.failed, commands, owned))
         return None if is_over else counters
+
+    def _share_work(self, me: str, counters: JobCounters) -> None:
+        state = self._partitions.state
+        if len(self._partitions.owned) == state.partitions:
+            return
+        assignment = self._records.members(state).assignment()
+        self._sharing.observe(assignment, counters, monotonic())
+        running, busy = self._partitions.movable(), len(self._partitions.commands)
+        shared = partial(self._sharing.shared, me=me, running=running, busy=busy)
+        if shared(assignment) != assignment:
+            with contextlib.suppress(LeaseLost, StaleToken):
+                self._records.reassign(state, shared)
 
     def _judge_failures(self, publishing: bool) -> None:
         """Decide which earlier failures to retry.

@@ -81,6 +81,10 @@ class OwnedPartition:
         """Whether nothing is running, queued, or left to load."""
         return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
 
+    @property
+    def has_retries(self) -> bool:
+        return bool(self._retries)
+
     def due_at(self, count: int) -> float:
         """Return the monotonic time of the next retry, or of the next load if that is needed and earlier."""
         load_at = self.load_at if self.needs_block(count) else NEVER_S

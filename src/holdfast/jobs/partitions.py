@@ -116,6 +116,12 @@ class OwnedPartitions:
         with self._changed:
             return not self.commands and all(part.idle for part in self._live.values())
 
+    def movable(self) -> dict[int, int]:
+        """Return how many tasks run in each partition, except where a new owner would count tries afresh."""
+        with self._changed:
+            live = self._live.items()
+            return {number: part.active - part.loading for number, part in live if not part.has_retries}
+
     def next_task(self, count: int, room: int) -> WorkerTask | None:
         """Wait for a task of up to ``count`` items and ``room`` bytes, or return None on shutdown.
 
@@ -136,8 +142,8 @@ class OwnedPartitions:
         """Return a task that can start now, if any. Loaded items go before loading more."""
         task: WorkerTask | None = None
         idle: list[int] = []
-        # Newest first: a member that joins takes over our oldest partitions, and work there would delay it.
-        for partition, part in reversed(self._live.items()):
+        # First things first: other members take over our last partitions, and work there would delay them.
+        for partition, part in self._live.items():
             if part.closing or part.lost:
                 continue
             if part.load_at <= now and part.needs_block(count):

@@ -27,6 +27,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from ..core.locks.options import ttl_of
+from ..core.partitions.assigner import reassign
+from ..core.partitions.assignment import Assignment
 from ..core.partitions.membership import member_turnstile
 from ..errors import Misuse
 from ..model import Change, check_name
@@ -137,6 +139,11 @@ class JobRecords:
 
     def members(self, state: JobState) -> Partitions:
         return self.client.partitions(self._group_name, state.partitions, self.ttl_s)
+
+    def reassign(self, state: JobState, change: Callable[[Assignment], Assignment]) -> None:
+        session = self.client.session
+        group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
+        drive(reassign(session, group, self.ttl_s, change, f"{session.owner} passed work on"))
 
     @property
     def _group_name(self) -> str:

@@ -110,8 +110,11 @@ class JobCounters:
         return [partition for partition in range(len(self.counters)) if self.is_unfinished(partition)]
 
     def is_unfinished(self, partition: int) -> bool:
-        """Return whether the partition has items that have neither succeeded nor failed for good."""
-        return self.incomplete(partition) > self.counters[partition].dead(self.retrials)
+        return self.pending(partition) > 0
+
+    def pending(self, partition: int) -> int:
+        """Return how many of the partition's items have neither succeeded nor failed for good."""
+        return max(0, self.incomplete(partition) - self.counters[partition].dead(self.retrials))
 
     def incomplete(self, partition: int) -> int:
         """Return how many of the partition's items are pending or have failed."""

@@ -143,7 +143,7 @@ class Assigner(PartitionObserver):
                 return
             if change is not None:
                 self.known = change(before)
-            assignment = self._next(why)
+            assignment = self._next(why, before)
             has_shares = await self._write(opening, assignment)
             self._warn_of_ownerless(before, assignment)
             self._store(assignment)
@@ -179,7 +179,7 @@ class Assigner(PartitionObserver):
     def _is_due(self) -> bool:
         return self._outdated_since < NEVER_S or self._due_at() <= self._session.runtime.now()
 
-    def _next(self, why: str) -> Assignment:
+    def _next(self, why: str, stored: Assignment) -> Assignment:
         runtime, known = self._session.runtime, self.known
         now, wall = runtime.now(), runtime.wall()
         present = {worker.name for worker in self._present}
@@ -187,7 +187,7 @@ class Assigner(PartitionObserver):
             worker.name for worker in known.workers if now < self._away_since.get(worker.name, now) + worker.grace_s
         ]
         after = known.renewed(self._present, may_return)
-        moved = after.moved(known)
+        moved = after.moved(stored)
         gone = [worker for worker in known.workers if worker.name not in present and worker.name not in may_return]
         away = [worker for worker in known.workers if worker.id and worker.name in set(may_return) - present]
         reasons = [why] if why else []
@@ -222,7 +222,7 @@ async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Ass
         here = tuple(worker._replace(grace_s=0.0) for worker in known.workers)
         return replace(known, workers=here, preferences=tuple(one._replace(declined=()) for one in known.preferences))
 
-    return await _changed(session, turnstile, ttl_s, reset, "rebalance() was called")
+    return await reassign(session, turnstile, ttl_s, reset, "rebalance() was called")
 
 
 async def prefer(
@@ -244,13 +244,14 @@ async def prefer(
         is_applied = True
         return known.preferring(change(known.stored_preference(last.member) or last))
 
-    assignment = await _changed(session, turnstile, ttl_s, preferring, why)
+    assignment = await reassign(session, turnstile, ttl_s, preferring, why)
     return assignment, is_applied and assignment.stored_preference(last.member) is not None
 
 
-async def _changed(
+async def reassign(
     session: Session, turnstile: Turnstile, ttl_s: float, change: Callable[[Assignment], Assignment], why: str
 ) -> Assignment:
+    """Apply ``change`` to the stored assignment, and return the next one, which is made from the result."""
     assigner = Assigner(session, turnstile, ttl_s, session.runtime.mailbox())
     await assigner.change(change, why)
     return assigner.known
