@@ -13,6 +13,7 @@ import holdfast
 from holdfast.engines.document.stores.consul import ConsulStore
 from holdfast.errors import Misuse
 from holdfast.lab.servers.consul import ConsulServer
+from holdfast.lab.servers.server import eventually, free_port
 
 pytestmark = pytest.mark.live
 
@@ -39,18 +40,55 @@ def test_a_forked_child_abandons_its_connections_and_does_not_close_them() -> No
     assert connect.return_value.method_calls == [mock.call.abandon()]
 
 
-def test_the_agents_clock_is_used_only_on_request(consul_url: str) -> None:
-    for query, tells_time in (("", False), ("?clock=no", False), ("?clock=yes", True)):
+def test_a_servers_clock_is_used_unless_the_url_forbids_it(consul_url: str) -> None:
+    for query, tells_time in (("", True), ("?clock=no", False), ("?clock=yes", True)):
         with contextlib.closing(ConsulStore(consul_url + query)) as store:
             assert (store.rough_time(60) is not None) is tells_time
+
+
+def test_a_namespace_is_refused_where_consul_has_none(consul_url: str) -> None:
+    with holdfast.connect(consul_url + "?ns=jobs", patience_s=60) as hf, pytest.raises(Misuse, match="leave ns= out"):
+        hf.lock("x").acquire()
+
+
+class Datacenter(ConsulServer):
+    def __init__(self, folder: Path, name: str, other: Datacenter | None = None) -> None:
+        (folder / name).mkdir()
+        super().__init__(folder / name)
+        self._ports["serf_wan"] = free_port()
+        joins = [] if other is None else ["-retry-join-wan", f"127.0.0.1:{other._ports['serf_wan']}"]
+        self._more = ["-datacenter", name, "-node", name, *joins]
+
+    def argv(self) -> list[str]:
+        return super().argv() + self._more
+
+
+@pytest.mark.slow
+def test_datacenters_share_a_lock_if_the_url_names_one_and_else_the_client_warns(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with Datacenter(tmp_path, "east") as east, Datacenter(tmp_path, "west", east) as west:
+        for server in (east, west):
+            with contextlib.closing(ConsulStore(server.url)) as store:
+                eventually(lambda store=store: store.settings(60) == {"datacenters": "east, west"})
+        with (
+            holdfast.connect(east.url, patience_s=60) as near,
+            holdfast.connect(west.url + "?dc=East", patience_s=60) as far,
+        ):
+            with near.lock("x", ttl_s=300):
+                assert far.lock("x").try_acquire() is None
+            with far.lock("x", ttl_s=300):
+                assert near.lock("x").try_acquire() is None
+    assert sum("?dc=NAME" in record.getMessage() for record in caplog.records) == 1
 
 
 @pytest.mark.parametrize(
     ("url", "says"),
     [
-        ("consul://h?clock=off", "must be no or yes"),
+        ("consul://h?clock=off", "must be servers or yes or no"),
         ("consul://:to/ken@h", "password or token, percent-encode"),
         ("consul://h:99999", "host or port"),
+        ("consul://h/a//b", "needless slashes"),
         ("consul://", "host or port"),
         ("consul://h?ca=file", "write consuls://"),
         ("consuls://h?token=x", "has no option 'token'"),

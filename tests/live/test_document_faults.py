@@ -104,7 +104,6 @@ def test_a_new_machine_gets_a_killed_holders_lock_at_its_first_try(
     url: str, connect: Connect, start_peer: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(timing, "SKEW_S", 1.0)  # one server has one clock
-    url += "?clock=yes" * url.startswith("consul")
     machines = map(str, itertools.count())
     monkeypatch.setattr(links, "machine_id", lambda: next(machines))
     holder = start_peer(url)

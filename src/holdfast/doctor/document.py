@@ -14,7 +14,7 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
     ``facts`` has the settings that were read from the database's servers.
     """
-    return of_nodes(facts.nodes, clock, commits, primary)
+    return of_nodes(facts.nodes, clock, datacenter, commits, primary)
 
 
 def clock(node: NodeFacts) -> Finding:
@@ -33,7 +33,18 @@ def clock(node: NodeFacts) -> Finding:
         "clock",
         "the store does not tell its time",
         "a machine gets a dead holder's lock only one TTL after its first try, so one that tries once never gets it",
-        "implement time() or rough_time() in the store's class; on Consul with NTP on all agents, add ?clock=yes",
+        "implement time() or rough_time() in the store's class; on Consul, add ?clock=yes if all agents run NTP",
+    )
+
+
+def datacenter(node: NodeFacts) -> Finding | None:
+    if (names := node.says.get("datacenters")) is None:
+        return None
+    return risky(
+        "datacenter",
+        f"Consul has several datacenters ({names}), and the URL names none",
+        "each datacenter has its own locks, so clients in two of them can both hold one",
+        "add the same ?dc=NAME to the URL of every client",
     )
 
 

@@ -1,41 +1,44 @@
-"""Stores holdfast's locks in Consul, as one JSON document per key. Waiting clients are woken by
-Consul's blocking queries.
-"""
+"""Consul's key-value store as a store of documents. Blocking queries wake the waiting clients."""
 
 from __future__ import annotations
 
 import base64
-import json
+import contextlib
 import ssl
+import time
 from collections.abc import Mapping, Sequence
-from http.client import HTTPMessage
 from typing import Any
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 from ....clock import monotonic
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
+from ....messages import get_logger
 from ...common.facts import ServerAccess
 from ...common.urls import StoreUrl
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled
-from .http_client import HttpAccess, HttpClient, HttpReply
+from .http_client import PAUSE_S, HttpAccess, HttpClient, HttpReply
 from .http_date import seconds_of
 
-OPTIONS = ("ca", "cert", "key", "verify", "clock")
+log = get_logger("holdfast.consul")
+
+TLS_OPTIONS = ("ca", "cert", "key", "verify")
 
 REPLY_S = 5.0
-"""The extra seconds to allow for Consul's reply to a blocking query, which waits for a key to change. They come on top
-of the requested wait time, which Consul itself may extend by a sixteenth.
-"""
+"""The seconds for the reply to a blocking query, besides its wait, which Consul may extend by a sixteenth."""
 
-RIGHTS = 'a policy with key_prefix "{}" {{ policy = "write" }}'
+DENIED = (b"Permission denied", b"ACL not found")
+
+NOT_EXECUTED = (b"No cluster leader", b"No path to datacenter", b"No known Consul servers")
+
+MALFORMED = (LookupError, TypeError, ValueError)
+"""What taking apart a reply raises if it is not Consul's."""
 
 
 class ConsulStore(DocumentStore):
-    """A store that keeps holdfast's locks and values in Consul's key-value store, each as JSON under its own key.
+    """A store that keeps each document under a key in Consul.
 
-    ``url`` has the form ``consul://:TOKEN@host:8500/folder``. Use ``consuls://`` for TLS, and add ``?clock=yes`` if
-    the clocks of all agents agree within 24 s.
+    ``url`` has the form ``consul://:TOKEN@host:8500/folder?dc=DATACENTER``, or ``consuls://`` for TLS.
     """
 
     name = "consul"
@@ -44,13 +47,21 @@ class ConsulStore(DocumentStore):
     waits = True
 
     def __init__(self, url: str) -> None:
-        self._access, self._folder, self._tells_time = _parse(url)
-        self._where = self._access.server
-        self._http = HttpClient("Consul", self._access)
+        parts = StoreUrl(url, (*TLS_OPTIONS, "clock", "dc", "ns"))
+        has_tls, (host, port) = parts.scheme == "consuls", parts.host_and_port(8500)
+        if not has_tls and (of_tls := [name for name in parts.options if name in TLS_OPTIONS]):
+            raise Misuse(f"the URL option {of_tls[0]}= is for TLS only: write consuls:// instead of consul://")
+        self._folder = f"{parts.path or 'holdfast'}/"
+        if {"", ".", ".."} & set(self._folder.split("/")[:-1]):
+            raise Misuse(f"Consul has no folder {self._folder!r}: leave out the needless slashes and dots")
+        self._where = f"http{'s' * has_tls}://{f'[{host}]' if ':' in host else host}:{port}".lower()
+        self._clock = parts.choice("clock", "servers", "yes", "no")
+        self._place = {name: parts.options[name].lower() for name in ("dc", "ns") if name in parts.options}
+        self._is_placed = "dc" in self._place
+        access = _ConsulAccess(self._where, parts)
+        self._http = HttpClient("Consul", access)
         self._is_closed = False
-        has_tls = self._where.startswith("https")
-        host = urlsplit(self._where).hostname or ""
-        self.access = ServerAccess((host,), bool(self._access.token), has_tls, has_tls and self._access.verifies)
+        self.access = ServerAccess((host.lower(),), bool(access.headers()), has_tls, has_tls and access.verifies)
 
     @property
     def where(self) -> str:
@@ -58,69 +69,94 @@ class ConsulStore(DocumentStore):
 
     @property
     def identity(self) -> str:
-        return f"consul:{self._where}/{self._folder}"
+        return f"consul:{self._where}/{self._folder}?{urlencode(self._place)}".removesuffix("?")
 
     def read(self, key: str, timeout_s: float) -> Document | None:
-        return _document(self._get(key, {}, timeout_s)[1])
+        if key == LAYOUT_KEY and not self._is_placed and (names := self.settings(timeout_s).get("datacenters")):
+            log.warning(
+                "each of Consul's datacenters (%s) has its own locks, so clients in two of them can both hold one: "
+                "add the same ?dc=NAME to the URL of every client",
+                names,
+            )
+        return self._document(self._get(key, {}, timeout_s))
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         value = base64.b64encode(text.encode()).decode()
-        done = self._transact(
-            {"Verb": "cas", "Key": self._folder + key, "Value": value, "Index": version or 0}, timeout_s
-        )
-        return done[0]["KV"]["ModifyIndex"] if done else None
+        return self._transact({"Verb": "cas", "Value": value, "Index": version or 0}, key, timeout_s)
 
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
-        return (
-            self._transact({"Verb": "delete-cas", "Key": self._folder + key, "Index": version}, timeout_s) is not None
-        )
+        return self._transact({"Verb": "delete-cas", "Index": version}, key, timeout_s) is not None
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
-        _, found = self._get(prefix, {"keys": "true"}, timeout_s)
-        keys = (str(key).removeprefix(self._folder) for key in found or ())
-        return sorted(key for key in keys if key > after)
+        reply = self._get(prefix, {"keys": "true"}, timeout_s)
+        with contextlib.suppress(*MALFORMED):
+            keys = (str.removeprefix(key, self._folder) for key in (reply.json if reply.status == 200 else ()))
+            return sorted(key for key in keys if key > after)
+        raise self._error(reply, is_write=False)
 
     def rough_time(self, timeout_s: float) -> float | None:
-        return seconds_of(self._get(LAYOUT_KEY, {}, timeout_s)[0].get("Date")) if self._tells_time else None
+        """Return the agent's time if it is a server, or with ``clock=yes``. Other agents run on clients' machines."""
+        if self._clock == "yes":
+            return seconds_of(self._get(LAYOUT_KEY, {}, timeout_s).headers.get("Date"))
+        if self._clock == "servers":
+            reply = self._send("GET", "/v1/agent/self", None, timeout_s)
+            with contextlib.suppress(*MALFORMED):  # the token may lack the right
+                if reply.json["Config"]["Server"] is True:
+                    return seconds_of(reply.headers.get("Date"))
+        return None
+
+    def settings(self, timeout_s: float) -> Mapping[str, str]:
+        """Return the datacenters, if there are several and the URL names none."""
+        if "dc" not in self._place:
+            reply = self._send("GET", "/v1/catalog/datacenters", None, timeout_s)
+            self._is_placed = reply.status < 429
+            with contextlib.suppress(*MALFORMED):
+                if reply.status == 200 and reply.json[1:]:
+                    return {"datacenters": ", ".join(sorted(reply.json))}
+        return {}
 
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
-        until = monotonic() + timeout_s
-        headers, found = self._get(key, {}, REPLY_S, waits=True)
-        while _version(found) == version and (left_s := until - monotonic()) > 0:
-            options = {"index": headers.get("X-Consul-Index", "0"), "wait": f"{left_s:.3f}s"}
-            headers, found = self._get(key, options, left_s * 17 / 16 + REPLY_S, waits=True)
-        return _document(found)
+        until, index = monotonic() + timeout_s, ""
+        reply = self._get(key, {}, REPLY_S, waits=True)
+        while True:
+            found, left_s = self._document(reply), until - monotonic()
+            if left_s <= 0 or (found and found.version) != version:
+                return found
+            before, index = index, reply.headers["X-Consul-Index"]
+            if index == before:  # the last query did not block, as with an index of 0
+                time.sleep(min(PAUSE_S, left_s))
+            left_s = max(0.001, until - monotonic())
+            reply = self._get(key, {"index": index, "wait": f"{left_s:.3f}s"}, left_s * 17 / 16 + REPLY_S, waits=True)
 
-    # The following methods send the HTTP requests to Consul.
+    def _get(self, key: str, options: Mapping[str, str], timeout_s: float, *, waits: bool = False) -> HttpReply:
+        """Return Consul's own reply about a key, with status 200 or 404."""
+        path = f"/v1/kv/{quote(self._folder + key)}?{urlencode({'consistent': '', **self._place, **options})}"
+        reply = self._send("GET", path, None, timeout_s, waits=waits)
+        if reply.status not in (200, 404) or "X-Consul-Index" not in reply.headers:
+            raise self._error(reply, is_write=False)
+        return reply
 
-    def _get(
-        self, key: str, options: Mapping[str, str], timeout_s: float, *, waits: bool = False
-    ) -> tuple[HTTPMessage, Any]:
-        """Read ``key`` from Consul, and return the reply's headers and its parsed JSON.
+    def _document(self, reply: HttpReply) -> Document | None:
+        if reply.status == 404:
+            return None
+        with contextlib.suppress(*MALFORMED):
+            (found,) = reply.json
+            return Document(base64.b64decode(found["Value"] or "").decode(), found["ModifyIndex"])
+        raise self._error(reply, is_write=False)
 
-        The parsed reply is None if the key does not exist.
-        """
-        path = f"/v1/kv/{quote(self._folder + key)}?{urlencode({'consistent': '', **options})}"
-        status, headers, data = self._send("GET", path, None, timeout_s, waits=waits)
-        if status not in (200, 404):
-            raise self._error(status, data, is_write=False)
-        return headers, json.loads(data) if status == 200 else None
-
-    def _transact(self, operation: dict[str, Any], timeout_s: float) -> Any:
-        """Execute one key-value operation as a Consul transaction, and return its results.
-
-        Return None if the transaction was rejected because the key no longer has the expected version.
-        """
-        status, _, data = self._send("PUT", "/v1/txn", [{"KV": operation}], timeout_s)
-        if status not in (200, 409):
-            raise self._error(status, data, is_write=True)
-        reply = json.loads(data)
-        if status == 200:
-            return reply["Results"] or [{}]
-        why = " ".join(str(error["What"]) for error in reply["Errors"])
-        if "ermission denied" in why:
-            raise self._error(403, why.encode(), is_write=True)
-        return None
+    def _transact(self, operation: dict[str, Any], key: str, timeout_s: float) -> Any:
+        """Execute one conditional operation. Return the key's new version, 0 if it is gone, or None for a conflict."""
+        operation["Key"] = self._folder + key
+        if "ns" in self._place:
+            operation["Namespace"] = self._place["ns"]
+        reply = self._send("PUT", f"/v1/txn?{urlencode(self._place)}".rstrip("?"), [{"KV": operation}], timeout_s)
+        with contextlib.suppress(*MALFORMED):
+            results, errors = reply.json["Results"], reply.json["Errors"]
+            if reply.status == 200 and not errors:
+                return results[0]["KV"]["ModifyIndex"] if "Value" in operation else 0
+            if reply.status == 409 and "index is stale" in errors[0]["What"]:
+                return None
+        raise self._error(reply, is_write=True)
 
     def _send(self, method: str, path: str, body: Any, timeout_s: float, *, waits: bool = False) -> HttpReply:
         if waits and self._is_closed:
@@ -128,18 +164,26 @@ class ConsulStore(DocumentStore):
         self._is_closed = False
         return self._http.exchange(method, path, body, timeout_s, waits=waits)
 
-    def _error(self, status: int, data: bytes, *, is_write: bool) -> HoldfastError:
-        text = f"Consul at {self._where}: {data.decode(errors='replace').strip() or status}"
-        if status == 403:
+    def _error(self, reply: HttpReply, *, is_write: bool) -> HoldfastError:
+        """Return the error for a reply. Consul's refusals have no header of their own, so only their words tell."""
+        status, data, text = reply.status, reply.data, f"{self._http}: {reply.excerpt}"
+        if "html" in reply.headers.get("Content-Type", "") and status != 429:
+            return self._http.outage(reply, is_write=is_write)
+        if status in (403, 409) and any(words in data for words in DENIED):
             return Misuse(
-                f"{text}; holdfast needs a token in the URL: use a Consul ACL token that has "
-                f"{RIGHTS.format(self._folder)}"
+                f"{text}; holdfast needs a token in the URL: use a Consul ACL token that has a policy with "
+                f'key_prefix "{self._folder}" {{ policy = "write" }}'
             )
+        if status == 400 and b"Consul Enterprise" in data:
+            return Misuse(f"{text}: leave ns= out of the URL, and use a folder")
+        if status == 413 and b"too large" in data:
+            return Misuse(f"{text}: write a smaller value, or raise Consul's limits")
         if status == 429:
-            return Throttled(text, 0.5)
-        if status < 500:
-            return HoldfastError(text)
-        return OutcomeUnknown(text) if is_write and "No cluster leader" not in text else Unavailable(text)
+            return Throttled(text, reply.pause_s or PAUSE_S)
+        if status >= 500:
+            is_known = not is_write or any(words in data for words in NOT_EXECUTED)
+            return Unavailable(text) if is_known else OutcomeUnknown(text)
+        return self._http.outage(reply, is_write=is_write)
 
     def close(self) -> None:
         self._is_closed = True
@@ -149,25 +193,17 @@ class ConsulStore(DocumentStore):
         self._http.abandon()
 
 
-def _document(found: Any) -> Document | None:
-    return Document(base64.b64decode(found[0]["Value"] or "").decode(), _version(found)) if found else None
-
-
-def _version(found: Any) -> Any:
-    return found[0]["ModifyIndex"] if found else None
-
-
 class _ConsulAccess(HttpAccess):
     """The address of a Consul agent, and how to log in there."""
 
-    def __init__(self, server: str, token: str, options: Mapping[str, str]) -> None:
+    def __init__(self, server: str, url: StoreUrl) -> None:
         self.server = server
-        self.token = token
-        self.verifies = options.get("verify", "yes") == "yes"
-        self._options = options
+        self.verifies = url.choice("verify", "yes", "no") == "yes"
+        self._token = url.password or url.user
+        self._options = url.options
 
     def headers(self) -> Mapping[str, str]:
-        return {"X-Consul-Token": self.token} if self.token else {}
+        return {"X-Consul-Token": self._token} if self._token else {}
 
     def tls(self) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=self._options.get("ca"))
@@ -177,18 +213,3 @@ class _ConsulAccess(HttpAccess):
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         return context
-
-
-def _parse(url: str) -> tuple[_ConsulAccess, str, bool]:
-    """Parse a ``consul://`` URL. Return the Consul agent's address and credentials, the prefix for holdfast's keys,
-    and whether the agent's clock is used.
-    """
-    parts = StoreUrl(url, OPTIONS)
-    if parts.scheme == "consul" and (of_tls := [name for name in parts.options if name != "clock"]):
-        raise Misuse(f"the URL option {of_tls[0]}= is for TLS only: write consuls:// instead of consul://")
-    parts.choice("verify", "yes", "no")
-    host, port = parts.host_and_port(8500)
-    host = f"[{host}]" if ":" in host else host
-    server = f"{'https' if parts.scheme == 'consuls' else 'http'}://{host.lower()}:{port}"
-    access = _ConsulAccess(server, parts.password or parts.user, parts.options)
-    return access, f"{parts.path or 'holdfast'}/", parts.choice("clock", "no", "yes") == "yes"

@@ -1,0 +1,74 @@
+"""What the store on Consul makes of replies, also of those from a proxy. No request leaves the process."""
+
+from __future__ import annotations
+
+import json
+from http.client import HTTPMessage
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from holdfast.engines.document.stores.consul import ConsulStore
+from holdfast.engines.document.stores.http_client import HttpReply
+from holdfast.errors import OutcomeUnknown, Unavailable
+
+
+def reply(status: int, content: Any = "", **headers: str) -> HttpReply:
+    message = HTTPMessage()
+    for name, value in headers.items():
+        message[name.replace("_", "-")] = value
+    return HttpReply(status, message, (content if isinstance(content, str) else json.dumps(content)).encode())
+
+
+def store_with(*replies: HttpReply, query: str = "") -> Any:
+    store: Any = ConsulStore(f"consul://127.0.0.1:1{query}")
+    store._http.exchange = mock.Mock(side_effect=replies)
+    return store
+
+
+@pytest.mark.parametrize(
+    "foreign",
+    [
+        reply(200), reply(200, "<html>Log in</html>"), reply(200, {"status": "ok"}), reply(200, []),
+        reply(200, "cut o", X_Consul_Index="5"), reply(302), reply(400), reply(401), reply(403, "Forbidden"),
+        reply(403, "<p>Permission denied", Content_Type="text/html"), reply(404), reply(409, {"Errors": []}),
+        reply(413, "Request Entity Too Large"), reply(502),
+    ],
+    ids=lambda foreign: foreign.excerpt,
+)  # fmt: skip
+def test_what_a_proxy_says_is_an_outage_and_no_news_about_a_lock(foreign: HttpReply) -> None:
+    for method, *args in (("read", "key"), ("list", "", ""), ("wait", "key", 1)):
+        with pytest.raises(Unavailable):
+            getattr(store_with(foreign), method)(*args, 30)
+    for method, *args in (("write", "key", "text", 1), ("delete", "key", 1)):
+        with pytest.raises(OutcomeUnknown):
+            getattr(store_with(foreign), method)(*args, 30)
+    assert store_with(foreign).settings(30) == {}
+    assert store_with(foreign).rough_time(30) is None
+
+
+def test_the_time_of_an_agent_that_is_no_server_is_not_used() -> None:
+    for is_server, told in ((True, 60.0), (False, None)):
+        about = reply(200, {"Config": {"Server": is_server}}, Date="Thu, 01 Jan 1970 00:01:00 GMT")
+        assert store_with(about).rough_time(30) == told
+
+
+def test_reads_and_writes_name_the_same_datacenter_and_namespace() -> None:
+    done = reply(200, {"Results": [], "Errors": None})
+    store = store_with(reply(404, X_Consul_Index="1"), done, query="?ns=Jobs&dc=east")
+    assert store.read("key", 30) is None
+    assert store.delete("key", 1, 30)
+    read, deletion = (call.args for call in store._http.exchange.call_args_list)
+    assert read[1].endswith("&dc=east&ns=jobs")
+    assert deletion[1].endswith("?dc=east&ns=jobs")
+    assert deletion[2][0]["KV"]["Namespace"] == "jobs"
+    assert store.identity.endswith("/holdfast/?dc=east&ns=jobs")
+
+
+def test_a_query_that_does_not_block_is_repeated_after_a_pause() -> None:
+    found = reply(200, [{"Value": "YQ==", "ModifyIndex": 7}], X_Consul_Index="7")
+    store = store_with(*[reply(404, X_Consul_Index="0")] * 3, found)
+    with mock.patch("holdfast.engines.document.stores.consul.time") as time:
+        assert store.wait("key", None, 3600) == ("a", 7)
+    assert time.sleep.call_count == 2
