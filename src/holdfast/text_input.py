@@ -7,6 +7,8 @@ Read as plain UTF-8, such a mark would become a part of the first line.
 from __future__ import annotations
 
 import codecs
+import errno
+import os
 from collections.abc import Callable, Iterable, Iterator
 from io import BufferedIOBase
 from itertools import chain
@@ -14,6 +16,14 @@ from itertools import chain
 from .errors import Misuse, shown
 
 BLOCK_BYTES = 1 << 20
+
+MAX_LINE_BYTES = 1 << 24
+"""The longest line, unless the reader names another limit."""
+
+_HEAD_BYTES = 4096
+"""How much input is awaited at most to tell UTF-16 from the output of ``find -print0``."""
+
+_AROUND_A_LINE = len(codecs.BOM_UTF8 + b"\r\r")
 
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -35,34 +45,49 @@ def decode_text(data: bytes) -> str:
     return text.replace("\n\ufeff", "\n")
 
 
-def input_lines(stream: BufferedIOBase) -> Iterator[bytes]:
-    """Yield the lines of a stream in UTF-8, without their line ends. See `input_blocks`."""
-    return chain.from_iterable(input_blocks(stream))
+def read_small_file(path: str | os.PathLike[str], most: int = MAX_LINE_BYTES) -> str:
+    """Return the text of a file. Raises like `decode_text`, and `OSError`, also if it has more than ``most`` bytes."""
+    with open(path, "rb") as file:
+        data = file.read(most + 1)
+    if len(data) > most:
+        raise OSError(errno.EFBIG, f"it has more than {most:,} bytes", os.fspath(path))
+    return decode_text(data)
 
 
-def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """Read ``stream``, and yield its lines in lists, without their line endings. A list is yielded as soon as at least
-    one complete line has arrived.
+def input_lines(stream: BufferedIOBase, most: int = MAX_LINE_BYTES) -> Iterator[bytes]:
+    """Yield the lines of a stream one by one. See `input_blocks`."""
+    return chain.from_iterable(input_blocks(stream, most))
 
-    UTF-16 input is converted to UTF-8, and so is UTF-32 with a byte-order mark. Any other input is passed on unchanged,
-    because a line may be a file name with arbitrary bytes. Raise `Misuse` if a line has a NUL byte.
+
+def input_blocks(
+    stream: BufferedIOBase, most: int = MAX_LINE_BYTES, *, if_nul: str = "with find, use -print, not -print0"
+) -> Iterator[list[bytes]]:
+    """Yield lists of lines, without their line ends, as soon as they have arrived.
+
+    UTF-16 is converted to UTF-8, and so is UTF-32 with a byte-order mark. Other input is passed on unchanged, because a
+    line may be a file name with arbitrary bytes. Raises `Misuse` at the first NUL byte, with the advice ``if_nul``, and
+    when an unfinished line has more than ``most`` bytes.
     """
-    number = 0
-    parts: list[bytes] = []
+    number, line_end, rest = 0, b"\n", bytearray()
     for block in _utf8(stream):
-        whole, newline, rest = block.rpartition(b"\n")
-        if newline:
-            lines = _split(b"".join([*parts, whole]), number)
+        if b"\0" in block:
+            line = number + block.count(line_end, 0, block.index(b"\0")) + 1
+            raise Misuse(f"line {line} of the input has a NUL byte, but must be text in one encoding; {if_nul}")
+        rest += block
+        if not number and len(rest) > most and b"\n" not in rest and b"\r" in rest.strip(b"\r"):
+            line_end = b"\r"  # the "Macintosh" format of spreadsheets
+        if (end := rest.rfind(line_end, 0 if line_end == b"\r" else len(rest) - len(block))) >= 0:
+            lines = _split(bytes(rest[:end]), line_end)
+            del rest[: end + 1]
             number += len(lines)
             yield lines
-            parts = []
-        parts.append(rest)
-    if last := b"".join(parts):
-        if not number and b"\r" in last.strip(b"\r"):
-            # The input has carriage returns but no newlines, as in the "Macintosh" format of spreadsheets,
-            # so treat them as line ends.
-            last = last.replace(b"\r", b"\n")
-        yield _split(last, number)
+        if len(rest) > most + _AROUND_A_LINE:
+            raise Misuse(
+                f"line {number + 1} of the input is too long: it has no end within {most:,} bytes, which is the limit; "
+                f"it begins with {shown(rest[:200].decode(errors='replace'))}"
+            )
+    if rest:
+        yield _split(bytes(rest), b"\r" if not number and b"\r" in rest.strip(b"\r") else line_end)
 
 
 def checked_blocks(
@@ -107,21 +132,10 @@ def _doubts(lines: list[bytes], any_bytes: bool) -> Iterator[tuple[bytes, str]]:
             yield line, "is not UTF-8, so its raw bytes are used; if the input file is from Windows, save it as UTF-8"
 
 
-def _split(text: bytes, before: int) -> list[bytes]:
-    """Split a chunk of input into lines, without line endings or byte-order marks. Raises `Misuse`
-    if it contains a NUL byte.
-
-    ``before`` is the number of lines in earlier chunks, so that the error can give the right line number.
-    """
-    if b"\0" in text:
-        line = before + text.count(b"\n", 0, text.index(b"\0")) + 1
-        raise Misuse(
-            f"line {line} of the input has a NUL byte: the input must be text in UTF-8 with one item on each line "
-            "(not the output of find -print0, and not two encodings in one file)"
-        )
+def _split(text: bytes, line_end: bytes) -> list[bytes]:
+    """Split text into lines, without line ends and the byte-order marks that joining files leaves."""
+    text = text.replace(line_end, b"\n")
     if codecs.BOM_UTF8 in text:
-        # If the input was concatenated from several files, a byte-order mark may also appear at
-        # the start of a later line.
         text = text.removeprefix(codecs.BOM_UTF8).replace(b"\n" + codecs.BOM_UTF8, b"\n")
     lines = text.split(b"\n")
     return [line.rstrip(b"\r") for line in lines] if b"\r" in text else lines
@@ -177,7 +191,7 @@ def _undecided(head: bytes) -> bool:
     # UTF-16 is detected by the NUL byte next to a newline. So if the input may be UTF-16, wait for its first
     # newline and one more byte.
     utf_16 = b"\0" in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return utf_16 and b"\n" not in head[:-1] and len(head) < BLOCK_BYTES
+    return utf_16 and b"\n" not in head[:-1] and len(head) < _HEAD_BYTES
 
 
 def _detect(head: bytes) -> tuple[bytes, str]:

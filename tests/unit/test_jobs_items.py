@@ -53,7 +53,7 @@ def test_a_line_keeps_bytes_that_are_no_utf8() -> None:
 
 
 def test_a_line_that_no_argument_can_carry_is_refused_with_its_number() -> None:
-    with pytest.raises(Misuse, match=r"line 2 .*262,145 bytes.*at most"):
+    with pytest.raises(Misuse, match=r"line 2 .*too long.*262,144 bytes at most"):
         JobInput([b"a", b"b" * (LINE_BYTES + 1)])
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from holdfast import contract, engines, model
+from holdfast import contract, engines, model, text_input
 from holdfast.console import app
 from holdfast.core.locks import options
 from holdfast.core.partitions import membership
@@ -152,6 +152,7 @@ LIMITS = {
     "`probes`": [multiprobe.MAX_PROBES],
     "partitions of a job": [records.MAX_PARTITIONS],
     "item of a job": [items.LINE_BYTES],
+    "line of keys": [text_input.MAX_LINE_BYTES],
     "request to": [app.MOST_BYTES],
 }
 """The beginning of a row of the page, and the limits in it."""

@@ -6,11 +6,13 @@ import codecs
 import io
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from holdfast.errors import Misuse
-from holdfast.text_input import decode_text, input_blocks, input_lines
+from holdfast.jobs.reading import start_reading
+from holdfast.text_input import BLOCK_BYTES, decode_text, input_blocks, input_lines, read_small_file
 
 LINES = ["größe", "", "two words", "→🐙", "last"]
 ENCODED = {
@@ -87,6 +89,52 @@ def test_joined_files_have_no_marks_in_the_middle() -> None:
 def test_what_is_no_text_is_refused(text: bytes, told: str) -> None:
     with pytest.raises(Misuse, match=told):
         list(input_lines(io.BytesIO(text)))
+
+
+class Endless(io.BufferedIOBase):
+    """Repeats ``piece`` after ``start``, and fails a reader that takes more than ``most`` bytes."""
+
+    def __init__(self, piece: bytes, most: int, start: bytes = b"") -> None:
+        self.piece, self.left, self.start = piece * (4096 // len(piece) + 1), most, start
+
+    def read1(self, size: int = -1) -> bytes:
+        assert self.left > 0, "too much was read"
+        data, self.start = self.start + self.piece, b""
+        self.left -= len(data)
+        return data
+
+
+@pytest.mark.parametrize(
+    ("start", "piece", "null", "most", "told"),
+    [
+        (b"", b"a/b\0", False, 4096, r"line 1 .* NUL byte.*use --null"),
+        (b"a\nb\n", b"\0", False, 4096, r"line 3 .* NUL byte.*use --null"),
+        (b"", b"a/b\n", True, BLOCK_BYTES, "leave --null out"),
+        (b"a\n", b"b", False, BLOCK_BYTES, r"line 2 .* too long.*262,144 bytes.*begins with 'bbb[^-]*$"),
+        (b"a\0", b"b\n", True, BLOCK_BYTES, r"line 2 .* too long.*262,144 bytes"),
+        (codecs.BOM_UTF16_LE, b"a\0", False, BLOCK_BYTES, r"line 1 .* too long"),
+    ],
+)
+def test_endless_input_without_its_separator_is_refused_early(
+    start: bytes, piece: bytes, null: bool, most: int, told: str
+) -> None:
+    given = start_reading(Endless(piece, most, start), print, null=null)  # type: ignore[arg-type]
+    with pytest.raises(Misuse, match=told):
+        given.wait_until_complete(100)
+
+
+@pytest.mark.parametrize("end", [b"\n", b"\r\n", b"\r"])
+def test_the_limit_is_for_a_line_and_not_for_the_input(end: bytes) -> None:
+    lines = [b"a", *[b"x" * 20, b"yy"] * 30]
+    for size in (1, 7, 1000):
+        assert list(input_lines(io.BufferedReader(Pieces(end.join(lines), size)), 20)) == lines
+
+
+def test_a_file_beyond_its_limit_is_refused(tmp_path: Path) -> None:
+    (file := tmp_path / "file").write_text("abc")
+    assert read_small_file(file, 3) == "abc"
+    with pytest.raises(OSError, match="more than 2 bytes"):
+        read_small_file(file, 2)
 
 
 def test_a_line_is_yielded_before_the_next_one_arrives() -> None:

@@ -131,6 +131,9 @@ def run() -> None:
         sys.exit(exit_code(trouble))
     except (click.Abort, KeyboardInterrupt):
         sys.exit(130)
+    except MemoryError:
+        say("there is not enough memory for this input")
+        sys.exit(1)
     except OSError as trouble:  # for example a full disk
         discard_output()
         say(f"error with {trouble.filename or 'input or output'}: {trouble.strerror or trouble}")

@@ -178,7 +178,7 @@ def import_(
             "part of a store, export only that part"
         )
     with _stream(source) as stream:
-        items = dump.from_lines(input_lines(stream))
+        items = dump.from_lines(input_lines(stream, dump.MOST_LINE_BYTES))
         done = store.restore(items, replace=replace, dry_run=dry_run)
     say(_as_text(done, dry_run))
 

@@ -64,10 +64,7 @@ def item(line: bytes, occurrence: int, block: int = 0) -> JobItem:
 def check_line(line: bytes, number: int) -> None:
     """Raise `Misuse` if the line is too long. ``number`` counts from 1."""
     if len(line) > LINE_BYTES:
-        raise Misuse(
-            f"line {number} of the input is too long: it has {len(line):,} bytes, but an item of a job can have "
-            f"{LINE_BYTES:,} at most"
-        )
+        raise Misuse(f"line {number} of the input is too long: an item of a job can have {LINE_BYTES:,} bytes at most")
 
 
 def id_range(partition: int, partitions: int) -> tuple[bytes, bytes]:

@@ -13,6 +13,7 @@ from typing import IO, cast
 
 from ..errors import HoldfastError, Misuse
 from ..text_input import BLOCK_BYTES, checked_blocks, input_blocks
+from .items import LINE_BYTES
 from .job_input import JobInput
 
 
@@ -33,15 +34,10 @@ def _read(given: JobInput, stream: BufferedIOBase, tell: Callable[[str], None], 
     error: Exception | None = None
     try:
         with stream:
-            blocks = null_blocks(stream) if null else checked_blocks(input_blocks(stream), "item", tell, any_bytes=True)
-            for lines in blocks:
-                given.add(lines)
-    except Misuse as wrong:
-        error = (
-            wrong
-            if null
-            else Misuse(f"{wrong}; if the input items are separated by NUL bytes, as from find -print0, use --null")
-        )
+            advice = "for the output of find -print0, use --null (-0)"
+            lines = checked_blocks(input_blocks(stream, LINE_BYTES, if_nul=advice), "item", tell, any_bytes=True)
+            for block in null_blocks(stream) if null else lines:
+                given.add(block)
     except OSError as trouble:
         error = HoldfastError(f"the input cannot be read: {trouble.strerror}")
     except Exception as trouble:
@@ -64,23 +60,20 @@ def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
 
 
 def null_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """Split ``stream`` into NUL-terminated items, as written by ``find -print0``, and yield them in
-    batches, without the NUL bytes.
+    """Yield lists of the items that end with a NUL byte, as ``find -print0`` writes them.
 
-    Raises `Misuse` if the stream has newlines but no NUL byte, because all its lines would become one item.
+    Raises `Misuse` if there are newlines but no NUL byte, because all lines would become one item. Stops reading at an
+    item that is too long, and leaves its refusal to `JobInput`.
     """
-    rest: list[bytes] = []
-    has_null = False
-    while block := stream.read1(BLOCK_BYTES):
-        whole, null, last = block.rpartition(b"\0")
-        if null:
-            yield b"".join([*rest, whole]).split(b"\0")
-            rest, has_null = [], True
-        rest.append(last)
-    last = b"".join(rest)
-    if not has_null and b"\n" in last:
+    rest, has_null = b"", False
+    while len(rest) <= LINE_BYTES and (block := stream.read1(BLOCK_BYTES)):
+        *items, rest = (rest + block).split(b"\0")
+        if items:
+            has_null = True
+            yield items
+    if not has_null and b"\n" in rest:
         raise Misuse(
-            "the input has newlines, but no NUL byte, although --null expects items separated by NUL bytes: "
+            "the input has newlines, but no NUL byte, although --null (-0) expects items separated by NUL bytes: "
             "create the input with find -print0, or leave --null out"
         )
-    yield [last]
+    yield [rest]

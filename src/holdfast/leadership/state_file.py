@@ -12,6 +12,7 @@ from ..clock import monotonic
 from ..errors import Misuse
 from ..private_files import replace_file
 from ..processes.process_table import process_space, process_start
+from ..text_input import read_small_file
 
 Wanted = Literal["ready", "leading", "alive"]
 
@@ -80,8 +81,7 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
     condition holds, status text).
     """
     try:
-        with open(path) as file:
-            fields = json.load(file)
+        fields = json.loads(read_small_file(path))
         silent_s, process = monotonic() - fields.pop("at"), fields.pop("process", None)
         ttl_s = fields.pop("ttl_s", SILENT_S)
         state = LeaderState(**fields)

@@ -13,10 +13,14 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ...errors import Misuse, other_layout, shown
+from ..data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
 from .bulk import StoredItem
 
 LAYOUT = 1
 _HEAD = "holdfast_store_export"
+
+MOST_LINE_BYTES = 6 * (MOST_KEY_BYTES + MOST_VALUE_BYTES) + 1000
+"""JSON needs up to six characters for a byte."""
 
 
 def to_lines(items: Iterable[StoredItem]) -> Iterator[str]:
@@ -52,7 +56,7 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
             item = StoredItem(_from_text("key", fields), _from_text("value", fields), fields.get("expires_at"))
         except Misuse:
             raise
-        except (ValueError, TypeError, LookupError, AttributeError):
+        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
             raise Misuse(
                 f"line {number} is not in the format that `holdfast store export` writes: {shown(line)}; a "
                 f'line must look like {{"key": "user:7", "value": "Ada"}}, with "expires_at" as a '

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, cast
 
 from .....clock import wall
 from .....errors import Misuse, Unavailable, Unsupported, shown
+from .....text_input import read_small_file
 from .access import ClusterAccess, tls_context
 
 PROGRAM_S = 60.0
@@ -182,7 +183,7 @@ def _data(fields: Fields, name: str) -> str:
 
 def _read(file: str | Path, what: str) -> str:
     try:
-        return Path(file).read_text(encoding="utf-8")
+        return read_small_file(file)
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not text"
         raise Misuse(f"{what} {file} cannot be read: {reason}") from None
