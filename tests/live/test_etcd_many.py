@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from holdfast.engines import resolve
-from holdfast.engines.etcd import checks
+from holdfast.engines.etcd import checks, turnstile
 from holdfast.engines.etcd.calls import AsyncEtcdCalls
 from holdfast.engines.etcd.links import EtcdLink
+from holdfast.engines.etcd.queue import queue_of
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.etcd import EtcdServer
@@ -91,3 +92,37 @@ def test_thousands_that_a_broken_connection_left_in_doubt_are_asked_for_together
     eventually(lambda: len(heard) == COUNT)
     assert len(asked) <= COUNT / 4
     keeper.link.close()
+
+
+def test_a_renewal_reads_no_queue_until_something_has_changed(etcd_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nobody listens, so only renewals can tell."""
+    engine = resolve(etcd_url, "", None)
+    link, other = engine.blocking_link(), engine.blocking_link()
+    locks = {name: Turnstile("lock", name, 1) for name in ("evicted", "waited for", "tried", "waits")}
+    claims = {name: Claim(name, 1, 60.0, link.inbox) for name in locks}
+    rival = Claim("rival", 1, 60.0, other.inbox)
+    other.call(engine.enter(locks["waits"], rival, False), 30.0)
+    for name, lock in locks.items():
+        link.call(engine.enter(lock, claims[name], False), 30.0)
+    reads: list[object] = []
+    monkeypatch.setattr(turnstile, "queue_of", lambda *args: reads.append(args) or queue_of(*args))
+
+    def renew(name: str) -> tuple[State, bool, bool]:
+        reads.clear()
+        (request,) = engine.renew([(locks[name], claims[name])])
+        status = link.call(request, 30.0)[name]
+        return status.state, status.wanted, bool(reads)
+
+    for name in locks:
+        state = State.WAITING if name == "waits" else State.ADMITTED
+        assert [renew(name), renew(name)] == [(state, False, True), (state, False, False)]
+    other.call(engine.leave(locks["evicted"], "evicted", False), 30.0)
+    other.call(engine.enter(locks["waited for"], rival, False), 30.0)
+    other.call(engine.enter(locks["tried"], rival, True), 30.0)
+    other.call(engine.leave(locks["waits"], "rival", False), 30.0)
+    assert renew("evicted") == (State.GONE, False, True)
+    for name in ("waited for", "tried", "waits"):
+        is_wanted = name != "waits"
+        assert [renew(name), renew(name)] == [(State.ADMITTED, is_wanted, True), (State.ADMITTED, is_wanted, False)]
+    link.close()
+    other.close()

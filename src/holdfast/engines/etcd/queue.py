@@ -82,6 +82,11 @@ class TurnstileKeys:
         self._free: list[int] = []
         self._used: set[int] = set()
 
+    @property
+    def claims_and_marks(self) -> KeyRange:
+        """All keys but the tombstones."""
+        return KeyRange(self.claims.key, after(self.wanted))
+
     def claim_key(self, slot: int, claim: Claim) -> bytes:
         announces = b"a" if self.turnstile.announces else b"-"
         return b"%b%d/%d!%d!%b!%b!%d" % (

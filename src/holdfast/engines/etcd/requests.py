@@ -83,6 +83,11 @@ def changed_at(keys: KeyRange, revision: int) -> bytes:
     return _compare(keys, _EQUAL, _MOD, revision)
 
 
+def changed_before(keys: KeyRange, revision: int) -> bytes:
+    """Return the condition that all the keys were last changed before ``revision``."""
+    return _compare(keys, _LESS, _MOD, revision)
+
+
 def on_lease(keys: KeyRange, lease: int) -> bytes:
     """Return the condition that the keys are attached to the etcd lease."""
     return _compare(keys, _EQUAL, _LEASE, lease)

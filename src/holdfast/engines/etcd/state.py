@@ -18,12 +18,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from ...clock import monotonic
 from ...contract import TOMBSTONE_S
 from ...errors import HoldfastError, Unavailable
-from ...model import Turnstile
+from ...model import ClaimStatus, Turnstile
 from .errors import EtcdLeaseExpired
 from .queue import QueuedClaim, TurnstileKeys
 from .replies import checked
@@ -90,12 +90,20 @@ class EtcdLease:
         return [claim for claim in claims if claim.expired and claim.end < at]
 
 
+class Unchanged(NamedTuple):
+    """A claim's status at its last renewal, which it has as long as the conditions are met."""
+
+    conditions: list[bytes]
+    status: ClaimStatus
+    watcher: object
+
+
 class OwnClaim:
     """A claim of this client."""
 
     __slots__ = (
-        "admitted", "admitted_if", "changed", "end", "expired", "id", "key", "keys", "lease", "leaving", "list_at",
-        "seen", "slot", "token", "waited", "waits_if", "wanted", "watches",
+        "admitted", "admitted_if", "changed", "end", "expired", "id", "key", "keys", "lease", "leaving", "seen",
+        "slot", "token", "unchanged", "waited", "waits_if", "wanted", "watches",
     )  # fmt: skip
 
     def __init__(self, keys: TurnstileKeys, id: str, queued: QueuedClaim, lease: EtcdLease) -> None:
@@ -113,8 +121,7 @@ class OwnClaim:
         self.waited = False
         self.admitted = False
         self.wanted = False
-        # After this time, the next renewal reads the whole queue, in case a watch has silently stopped.
-        self.list_at = 0.0
+        self.unchanged: Unchanged | None = None
         self.seen = 0  # the latest revision at which the claim was known to wait
         # While these conditions on keys are met, the claim still waits. They are cheaper to check than the queue.
         self.waits_if: Sequence[Any] = ()

@@ -17,11 +17,25 @@ from ...clock import wall
 from ...core import turnstile as rule
 from ...errors import Misuse, Unavailable
 from ...model import Claim, ClaimStatus, State, Turnstile
+from .checks import MAX_READS
 from .errors import EtcdFull
 from .queue import ClaimQueue, QueuedClaim, TurnstileKeys, queue_of
 from .replies import TxnResponse, checked
-from .requests import EtcdRequest, KeyRange, absent, created_at, created_before, delete, get, move, put, txn
-from .state import TRIES, EtcdLease, LinkState, Operation, OwnClaim, now
+from .requests import (
+    EtcdRequest,
+    KeyRange,
+    absent,
+    changed_at,
+    changed_before,
+    created_at,
+    created_before,
+    delete,
+    get,
+    move,
+    put,
+    txn,
+)
+from .state import TRIES, EtcdLease, LinkState, Operation, OwnClaim, Unchanged, now
 from .watcher import ClaimWatcher
 
 
@@ -252,14 +266,23 @@ class TurnstileOperations:
             known = [(key, is_unknown) for key, is_unknown in operations if not is_unknown]
             unknown = [(key, is_unknown) for key, is_unknown in operations if is_unknown]
             parts = [part for part in (known, unknown) if part]
+            # Mostly nothing has changed. If etcd can confirm that, it need not read, nor the client decode, any queue.
+            same = self._unchanged(items)
+            conditions = list({condition: None for _, one in same for condition in one.conditions})
+            listings = [[each for name in part for each in operations[name]] for part in parts]
             replies = yield [
-                txn([], [each for name in part for each in operations[name]], reads=True) for part in parts
+                txn(conditions, [], listing, reads=True) if same else txn([], listing, reads=True)
+                for listing in listings
             ]
             term = max(checked(reply).term for reply in replies)
             if all(lease.term == term for lease in leases.values()):
                 break
         else:
             raise Unavailable(f"the leader of this etcd changed {TRIES} times during a renewal")
+        if same and replies[0].succeeded:
+            if self.watcher is not None:
+                self.watcher.follow_member()
+            return {own.id: self._confirmed(own, one.status) for own, one in same}
         found: dict[tuple[bytes, bool], tuple[list[Any], TxnResponse]] = {}
         for part, reply in zip(parts, replies, strict=True):
             responses = iter(reply.responses)
@@ -272,18 +295,32 @@ class TurnstileOperations:
             statuses[claim.id] = yield from self._renewed(keys, claim, queues[name])
         return statuses
 
+    def _unchanged(self, items: Sequence[tuple[Turnstile, Claim]]) -> list[tuple[OwnClaim, Unchanged]]:
+        """Return what would confirm the last status of every claim, or nothing if one of them has to be read."""
+        same: list[tuple[OwnClaim, Unchanged]] = []
+        for turnstile, claim in items:
+            own = self.state.own_claim(turnstile, claim.id)
+            last = own.unchanged if own is not None and claim.inbox else None
+            # A new watcher begins to watch a claim when its queue is read.
+            if own is None or last is None or last.watcher is not self.watcher:
+                return []
+            same.append((own, last))
+        return same if sum(len(last.conditions) for _, last in same) <= MAX_READS else []
+
+    def _confirmed(self, own: OwnClaim, status: ClaimStatus) -> ClaimStatus:
+        if own.leaving or own.expired or not self.state.has(own):
+            return ClaimStatus(State.GONE)
+        return ClaimStatus(State.ADMITTED, own.token, own.wanted) if own.admitted else status
+
     def _reads(self, turnstile: Turnstile, claim: Claim) -> tuple[TurnstileKeys, tuple[bytes, bool], list[bytes]]:
         own = self.state.own_claim(turnstile, claim.id)
         if own is None:
             keys = self.state.keys_of(turnstile)
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
-        watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
         # If every client read the keys of all others without need, the total cost would be quadratic.
-        if (alone and watched) or (turnstile.announces and not claim.weight):
+        if (alone and own.wanted) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
-        # A watch can fail silently, so the whole queue is read once in each TTL.
-        own.list_at = now() + claim.ttl_s
         return own.keys, (own.keys.base, False), own.keys.listing
 
     def _renewed(self, keys: TurnstileKeys, claim: Claim, queue: ClaimQueue) -> Operation[ClaimStatus]:
@@ -303,9 +340,20 @@ class TurnstileOperations:
             return ClaimStatus(admitted, queued.token, queue.is_wanted(queued))
         if own is None or own.changed != queued.changed:
             own = yield from self._adopt(keys, queued, claim)
-            if own is None:
-                return ClaimStatus(State.GONE)
-        return self._status(own, queued, queue, renewed=True)
+            return ClaimStatus(State.GONE) if own is None else self._status(own, queued, queue, renewed=True)
+        status = self._status(own, queued, queue, renewed=True)
+        own.unchanged = Unchanged(_same_status(own, queued, queue), status, self.watcher)
+        return status
+
+
+def _same_status(own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue) -> list[bytes]:
+    """Return the conditions under which a claim still has the status that it has in ``queue``."""
+    conditions = [changed_at(KeyRange(own.key), queued.changed)]
+    if not queue.is_admitted(queued):
+        conditions += [created_at(KeyRange(one.key), one.token) for one in queue.blockers(queued)]
+    elif not own.wanted and (queued.weight or not queued.announces):
+        conditions.append(changed_before(own.keys.claims_and_marks, queue.revision + 1))
+    return conditions
 
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:

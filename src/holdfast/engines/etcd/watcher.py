@@ -55,6 +55,10 @@ class ClaimWatcher:
         with contextlib.suppress(RuntimeError):  # the event loop may be closed already
             self._loop.call_soon_threadsafe(step, *args)
 
+    def follow_member(self) -> None:
+        """Move the watches to the member that the link now uses."""
+        self._on_loop(self._watches.follow_member)
+
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
         """Watch the blockers of a waiting claim, and signal its admission."""
         self._on_loop(self._watch_waiting, own, queue)
@@ -108,11 +112,6 @@ class ClaimWatcher:
         """Watch an admitted claim, and signal when it is gone or wanted."""
         if not own.wanted and not own.keys.turnstile.announces and own.keys.base not in own.watches:
             self._on_loop(self._watch_admitted, own, queue)
-
-    def is_watching(self, own: OwnClaim) -> bool:
-        """Return whether a working watch would tell the holder ``own`` about new waiters."""
-        watch = own.watches.get(own.keys.base)
-        return watch is not None and watch.started.done() and self._watches.connected
 
     def _watch_admitted(self, own: OwnClaim, queue: ClaimQueue) -> None:
         base = own.keys.base

@@ -113,10 +113,6 @@ class KeyWatches:
         self._error: HoldfastError | None = None
         self._task: asyncio.Task[None] | None = None
 
-    @property
-    def connected(self) -> bool:
-        return self._call is not None
-
     def add(self, keys: KeyRange, revision: int, callback: WatchCallback, *, deletes_only: bool = False) -> KeyWatch:
         """Start and return a watch from ``revision`` on, or from now on if that is 0."""
         new = KeyWatch(next(self._ids), keys, revision, callback, deletes_only, self._loop.create_future())
