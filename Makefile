@@ -51,7 +51,7 @@ test: $(VENV)/.ready-test ## the tests to run before each commit, in nine minute
 
 long: $(VENV)/.ready-test ## the slow tests, which `make test` leaves out
 	@sh tools/servers.sh --if-possible
-	@$(PYTEST) -m slow $(PYTEST_ARGS)
+	@$(PYTEST) -m slow --dist worksteal $(PYTEST_ARGS)
 
 test-all: test-newest test-lowest test-servers ## run the next three targets; takes about two hours
 

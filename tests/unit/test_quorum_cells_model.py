@@ -33,10 +33,11 @@ def test_all_reads_openings_and_puts_are_linearizable(size: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("size", [3, 4, 5])
-def test_they_are_in_many_more_histories(size: int) -> None:
-    assert violated(range(10_000), size) is None
+@pytest.mark.parametrize("first", range(0, 10_000, 2000))
+def test_they_are_in_many_more_histories(size: int, first: int) -> None:
+    assert violated(range(first, first + 2000), size) is None
 
 
 def edit_script(patch: pytest.MonkeyPatch, name: str, old: str, new: str) -> None:
