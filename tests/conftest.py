@@ -287,6 +287,30 @@ def mysql_url(mysql_session: MySqlServer) -> str:
 
 
 @pytest.fixture(scope="session")
+def odd_mysql_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySqlServer]:
+    """A server whose defaults for sessions are all unfit for holdfast."""
+    pytest.importorskip("pymysql")
+    options = (
+        "--autocommit=0",
+        "--transaction-isolation=READ-UNCOMMITTED",
+        "--sql-mode=ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH",
+        "--default-time-zone=+13:00",
+        "--character-set-server=utf16",
+        "--loose-skip-character-set-client-handshake",
+        "--default-storage-engine=MyISAM",
+        "--completion-type=CHAIN",
+        "--max-join-size=1",
+    )
+    with MySqlServer(tmp_path_factory.mktemp("odd_mysql"), *options) as server:
+        yield server
+
+
+@pytest.fixture
+def odd_mysql_url(odd_mysql_session: MySqlServer) -> str:
+    return odd_mysql_session.new_url()
+
+
+@pytest.fixture(scope="session")
 def kubernetes_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KubernetesServer]:
     """One API server for all tests of a worker process that do it no harm; use `kubernetes_url`."""
     with KubernetesServer(tmp_path_factory.mktemp("kubernetes")) as server:

@@ -46,6 +46,6 @@ def leave_out_repetitions(items: Iterable[pytest.Item]) -> None:
 
 def _is_repeated(parts: Sequence[str]) -> bool:
     """Return whether other tests of the contract suite run the same code of an engine. ``parts`` are its parameters."""
-    if any(part in SAME_ENGINE_ELSEWHERE for part in parts):
+    if any(part in (*SAME_ENGINE_ELSEWHERE, "odd_mysql") for part in parts):
         return True
     return "asyncio" in parts and any(part in (*DOCUMENT_STORES, "kubernetes") for part in parts)

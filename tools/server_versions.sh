@@ -66,11 +66,13 @@ if [ -n "${missing:-}" ]; then
     exit 1
 fi
 install conda newest/postgres postgresql
+install conda newest/mysql mysql-server
 install conda newest/redis redis-server
 install conda valkey/redis valkey-server
 install release newest/etcd 3.6.5
 install maven newest/zookeeper 3.9.6
 install conda oldest/postgres postgresql=12
+install conda oldest/mysql mysql-server=8.0.19
 install source oldest/redis 5.0.14
 install conda oldest/etcd etcd=3.4
 install maven oldest/zookeeper 3.5.3-beta

@@ -6,7 +6,7 @@ set -eu
 
 folder=$(cd "$1" && pwd)
 shift
-for engine in redis postgres etcd zookeeper; do
+for engine in redis postgres mysql etcd zookeeper; do
     if [ -d "$folder/$engine/bin" ]; then
         export "HOLDFAST_$(echo "$engine" | tr '[:lower:]' '[:upper:]')_PROGRAMS=$folder/$engine/bin"
     fi

@@ -91,6 +91,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         engines = [engine for engine in engines if not (own_ttl and engine in ON_SESSIONS)]
         engines = [engine for engine in engines if not (queue and engine in EXCLUSIVE)]
         kinds = {"blocking": engines, "asyncio": engines, "trio": [one for one in engines if one in ON_TRIO]}
+        kinds["blocking"] = [*engines, "odd_mysql"]
         if "seats" in metafunc.fixturenames:
             pairs = [(engine, kind) for kind, suited in kinds.items() for engine in suited]
             metafunc.parametrize(("new_engine", "seats"), pairs, indirect=True)

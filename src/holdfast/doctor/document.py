@@ -14,7 +14,7 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
     ``facts`` has the settings that were read from the database's servers.
     """
-    return of_nodes(facts.nodes, clock, datacenter, commits, primary)
+    return of_nodes(facts.nodes, clock, datacenter, commits, primary, dumps)
 
 
 def clock(node: NodeFacts) -> Finding:
@@ -70,3 +70,14 @@ def primary(node: NodeFacts) -> Finding | None:
     if node.says.get("read_only", "OFF") in ("OFF", "0"):
         return None
     return unsafe("primary", "read_only is on", "no lock can be acquired", "connect to the primary, not to a replica")
+
+
+def dumps(node: NodeFacts) -> Finding | None:
+    if node.says.get("other_tables", "0") == "0":
+        return None
+    return note(
+        "backups",
+        "the database has other tables besides holdfast's",
+        "by default mysqldump blocks all writes to a database, so leases are lost if the dump outlasts them",
+        "dump with --single-transaction, or give holdfast a database of its own",
+    )

@@ -1,9 +1,7 @@
-"""Uses a database's advisory locks, such as MySQL's GET_LOCK, to wake clients that wait for a holdfast lock.
+"""Wakes waiting clients by a database's advisory locks, such as MySQL's GET_LOCK.
 
-Each waiting client holds an advisory lock of its own, and blocks on the advisory lock of the client just ahead. So when
-a client leaves, only the next one wakes up, however many are waiting.
-
-Waking up only tells a client to read the stored queue again. That queue alone decides who holds the holdfast lock.
+Each waiter holds an advisory lock of its own, and blocks on that of the claim just ahead. So when a claim leaves, only
+the next waiter wakes up. It then reads the stored queue, which alone decides who is admitted.
 """
 
 from __future__ import annotations
@@ -19,35 +17,36 @@ from ...errors import HoldfastError
 from ...messages import get_logger
 from ...model import Turnstile
 from ...thread_queue import ThreadQueue
-from .news import GROWTH
+from .news import GROWTH, WAITING_S
 from .store import AdvisoryLocks
 
 log = get_logger("holdfast.document")
 
 SLICE_S = 3.0
-"""The maximum time, in seconds, for which a waiting client blocks. It then reads the lock's queue
-again, even if nothing woke it.
-"""
+"""How long a waiter blocks at most before it reads the queue again."""
 
 CALL_S = 5.0
-"""The timeout, in seconds, for connecting to the database and for releasing an advisory lock."""
+"""The timeout for connecting, and for releasing an advisory lock."""
+
+IDLE_S = 5.0
+"""How long the connection is kept while no claim uses it."""
+
+NEAR = 16
+"""A claim with this many waiters ahead opens no connection. It polls, so that a long queue leaves the server room."""
 
 LEAST_PAUSE_S = 0.001
 
 
 class LinePlace(NamedTuple):
-    """A waiting client's place in the queue of an exclusive lock, identified by the queue and
-    the id of the client's entry.
-    """
-
     turnstile: Turnstile
     claim_id: str
 
 
 class Line:
-    """A background thread that wakes a waiting client when the client just ahead of it leaves the queue.
+    """A thread that wakes one waiting claim of a client when the claim just ahead of it leaves.
 
-    The thread blocks on a database advisory lock, which the client ahead releases when it leaves.
+    ``ahead`` returns the id of the claim ahead, or '' if the given one is not waiting. ``look`` reads a queue, and
+    delivers the signals that follow from it.
     """
 
     def __init__(
@@ -56,38 +55,27 @@ class Line:
         ahead: Callable[[Turnstile, str], str],
         look: Callable[[Turnstile], None],
     ) -> None:
-        # `connect` opens a database connection for advisory locks.
         self._connect = connect
-        # `ahead(lock, request_id)` returns the id of the preceding request in the lock's queue, or '' if the
-        # given request is not waiting.
         self._ahead = ahead
-        # `look` reads a lock's queue again, and generates notifications for any changes.
         self._look = look
         self._mutex = threading.RLock()  # reentrant, because a signal handler may release a lock
         self._place: LinePlace | None = None
-        self._has_left = False
+        self._has_left = self._is_closed = False
         self._is_idle = False
-        """True once this object's background thread has stopped using the database connection.
-
-        The thread uses the connection to wait for the clients ahead in a lock's queue. Afterwards, the method `leave`
-        can safely use it to release this client's advisory lock.
-        """
+        """Whether the thread is done with the place, so that `leave` may use the connection."""
         self._locks: AdvisoryLocks | None = None
         self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
-        # A background thread waits for the lock on the client's behalf. To cancel that wait promptly, we put an item in
-        # this queue, which wakes the thread if it is sleeping.
+        self._connect_at = 0.0
         self._left: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
 
-    def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Have a background thread wake this client when its turn for a lock comes. This call does not block.
-
-        ``turnstile`` identifies the lock, and ``claim_id`` is the client's existing entry in the lock's queue. Return
-        False if the thread is already busy with a different entry.
-        """
+    def join(self, turnstile: Turnstile, claim_id: str, waiters_ahead: int) -> bool:
+        """Have the thread wake a claim when its turn comes. Return False if the claim has to poll instead."""
         with self._mutex:
             if self._place is not None:
                 return self._place.claim_id == claim_id
+            if waiters_ahead >= NEAR and self._locks is None:
+                return False
             self._place, self._has_left, self._is_idle = LinePlace(turnstile, claim_id), False, False
             self._places.put(self._place)
             if self._thread is None:
@@ -96,10 +84,7 @@ class Line:
             return True
 
     def leave(self, claim_id: str) -> None:
-        """Wake the next client that is waiting for a lock.
-
-        Call this after ``claim_id``, this client's entry, has been removed from the lock's queue.
-        """
+        """Wake the next waiter. Call this after the claim has been removed from the stored queue."""
         with self._mutex:
             if self._place is None or self._place.claim_id != claim_id:
                 return
@@ -125,13 +110,22 @@ class Line:
         if locks is not None:
             locks.close()
 
+    def _next_place(self) -> LinePlace | None:
+        while True:
+            try:
+                return self._places.get(None if self._locks is None else IDLE_S)
+            except queue.Empty:
+                self._drop_unused_connection()
+
+    def _drop_unused_connection(self) -> None:
+        with self._mutex:
+            if self._place is None:
+                self._drop_connection()
+
     def _run(self) -> None:
-        while (place := self._places.get()) is not None:
+        while (place := self._next_place()) is not None:
             try:
                 self._follow(place)
-            except (HoldfastError, OSError) as error:
-                log.debug("the database connection that waits on advisory locks broke: %s", error)
-                self._drop_connection()
             except Exception:
                 log.exception("unexpected error while waiting for the previous client in a lock's queue")
                 self._drop_connection()
@@ -142,27 +136,33 @@ class Line:
         self._drop_connection()
 
     def _follow(self, place: LinePlace) -> None:
-        """Block until this client reaches the front of a lock's queue, or leaves the queue. ``place``
-        is its entry in the queue.
-        """
+        """Block until the claim is admitted or has left."""
         last, since = "", 0.0
-        while not self._has_left and (ahead := self._ahead(*place)):
-            if self._locks is None:
-                self._locks = self._connect(CALL_S)
-                if self._locks is None:
-                    return
+        while not self._has_left and not self._is_closed and (ahead := self._ahead(*place)):
             began = monotonic()
             if ahead != last:
                 last, since = ahead, began
-            self._locks.wait(place.claim_id, ahead, SLICE_S)
+            self._wait(place.claim_id, ahead)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # Clients take a database advisory lock only when they have to wait, and the next client in the queue
-                # blocks on it. If the client ahead of us never waited, there is nothing to block on, and `wait` returns
-                # early. Sleep, to avoid a busy loop.
+                # There was nothing to block on: the claim ahead never waited or is on another node of a cluster, or
+                # advisory locks cannot be had. So this thread polls.
                 with contextlib.suppress(queue.Empty):
-                    self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
+                    self._left.get(min(WAITING_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
+
+    def _wait(self, mine: str, ahead: str) -> None:
+        try:
+            if self._locks is None and monotonic() >= self._connect_at:
+                self._connect_at = monotonic() + IDLE_S
+                self._locks = self._connect(CALL_S)
+            if self._locks is not None:
+                self._locks.wait(mine, ahead, SLICE_S)
+        except (HoldfastError, OSError) as error:
+            log.debug("cannot wait on an advisory lock, so the queue is polled: %s", error)
+            self._drop_connection()
 
     def close(self) -> None:
-        """Tell the background thread that waits for locks to close its database connection and exit."""
+        """End the thread, and close the connection."""
+        self._is_closed = True
         self._places.put(None)
+        self._drop_unused_connection()

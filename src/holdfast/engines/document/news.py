@@ -117,7 +117,7 @@ class WakingLine(Protocol):
     client behind it wakes up.
     """
 
-    def join(self, turnstile: Turnstile, claim_id: str) -> bool:
+    def join(self, turnstile: Turnstile, claim_id: str, waiters_ahead: int) -> bool:
         """Arrange for this client to be woken when the client ahead of it leaves a lock's
         queue. This call does not block.
 
@@ -294,7 +294,7 @@ class News:
                     if claim_id in watched.places:
                         waits = True
                         if self.deliver is not None and self.line is not None and queue.turnstile.capacity == 1:
-                            watched.follows = self.line.join(queue.turnstile, claim_id)
+                            watched.follows = self.line.join(queue.turnstile, claim_id, ahead)
                         pauses.append(self._waiting_pause_s(watched, ahead, now))
                         break
                     ahead += 1

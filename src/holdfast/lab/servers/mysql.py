@@ -23,12 +23,13 @@ def server_program() -> str:
 
 
 class MySqlServer(ServerProcess):
-    """A MariaDB server for tests, or a MySQL server if only that is installed."""
+    """A MariaDB server for tests, or a MySQL server if only that is installed. ``options`` are its flags."""
 
     database = "test"
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *options: str) -> None:
         super().__init__(folder)
+        self.options = options
         self._numbers = itertools.count()
 
     @property
@@ -36,7 +37,7 @@ class MySqlServer(ServerProcess):
         return f"mysql://root@127.0.0.1:{self.port}/{self.database}"
 
     def new_url(self) -> str:
-        """Return a URL for this MySQL server that names a table which no other test has used."""
+        """Return a URL with a table that no other test has used."""
         return f"{self.url}?table=holdfast_{next(self._numbers)}"
 
     @property
@@ -52,22 +53,17 @@ class MySqlServer(ServerProcess):
         # The tests connect over TCP, but the server creates a Unix socket anyway. Give it a short relative path,
         # because a path in the test's folder could exceed the length limit for sockets.
         listen = [f"--port={self.port}", f"--socket=holdfast-{self.port}.sock"]
-        return [*self._program(), *listen, f"--init-file={self.folder / 'init.sql'}"]
+        return [*self._program(), *listen, f"--init-file={self.folder / 'init.sql'}", *self.options]
 
     def _program(self) -> list[str]:
-        """Return the command line that starts the MySQL or MariaDB server."""
         program = server_program()
         user = ["--user=root"] if os.geteuid() == 0 else []
-        options = ["--bind-address=127.0.0.1", "--performance-schema=OFF", "--skip-log-bin"]
+        # MySQL's X plugin would listen on a fixed port of all addresses.
+        options = ["--bind-address=127.0.0.1", "--loose-mysqlx=OFF", "--performance-schema=OFF", "--skip-log-bin"]
         return [program, "--no-defaults", *self._base(program), f"--datadir={self.data}", *user, *options]
 
     @staticmethod
     def _base(program: str) -> list[str]:
-        """Return the extra command-line arguments that tell a MySQL or MariaDB server where it is installed.
-
-        The result is a list with the option ``--basedir``, or an empty list if that is not needed. ``program`` is the
-        path of one of the server's executables.
-        """
         base = Path(program).resolve().parent.parent
         return [f"--basedir={base}"] if programs_folder("mysql") else []
 

@@ -1,24 +1,39 @@
-"""One connection to a MySQL server, and what its errors mean."""
+"""One connection to a MySQL server: its session's settings, and what its errors mean."""
 
 from __future__ import annotations
 
+import contextlib
+import os
 import ssl
+import struct
 from collections.abc import Sequence
 from typing import Any
 
 import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import CLIENT, CR, ER  # type: ignore[import-untyped]
 
+from ..... import descriptors
 from .....clock import monotonic
 from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
+from ....common.connection_pool import IDLE_S
 from ...store import Throttled
 
-NOT_EXECUTED = (ER.LOCK_DEADLOCK, ER.LOCK_WAIT_TIMEOUT, ER.UNKNOWN_COM_ERROR, 3101)
-"""The MySQL error codes which mean that a statement had no effect. Either it was rolled back after a conflict with
-another transaction, or the cluster node is not ready yet.
-"""
+SESSION = (
+    # PyMySQL's own `autocommit` goes by a flag in the login's reply, which MySQL sets even if autocommit is off.
+    "SET autocommit = 1, time_zone = '+00:00', sql_mode = 'TRADITIONAL', sql_select_limit = 9999, sql_big_selects = 1",
+    # READ UNCOMMITTED shows writes that may be rolled back, and READ COMMITTED fails with binlog_format=STATEMENT.
+    "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+)
+CLUSTERS = {
+    ("wsrep_on", "ON"): "SET wsrep_sync_wait = 7",
+    ("group_replication_single_primary_mode", "OFF"): "SET group_replication_consistency = 'BEFORE'",
+}
+"""The variables that show a cluster with several primaries, and what makes a node catch up before each statement."""
+
+ROLLED_BACK = (ER.LOCK_DEADLOCK, ER.LOCK_WAIT_TIMEOUT, 3101)
 TOO_MANY = (ER.CON_COUNT_ERROR, ER.TOO_MANY_USER_CONNECTIONS, ER.USER_LIMIT_REACHED)
-READ_ONLY = (ER.OPTION_PREVENTS_STATEMENT, 1792, 1836)
+WRONG_SERVER = (ER.OPTION_PREVENTS_STATEMENT, 1792, 1836, ER.UNKNOWN_COM_ERROR)
+"""The errors of a server that is read-only, or cut off from its cluster."""
 REFUSED = (
     ER.ACCESS_DENIED_ERROR,
     ER.DBACCESS_DENIED_ERROR,
@@ -29,10 +44,11 @@ REFUSED = (
 
 
 class _PyMySqlConnection(pymysql.connections.Connection):  # type: ignore[misc]
-    """A PyMySQL connection that skips loading CA certificates when the server's certificate will not be verified."""
+    _wants_tls = False
 
     def _create_ssl_ctx(self, sslp: Any) -> Any:
         if sslp:
+            self._wants_tls = True
             return super()._create_ssl_ctx(sslp)  # pyright: ignore[reportAttributeAccessIssue, reportUnknownMemberType, reportUnknownVariableType]
         # Without TLS settings, newer PyMySQL releases encrypt if they can, but do not verify the server. They still
         # load the system's CA certificates, which is the slowest part of connecting. This context skips that.
@@ -40,75 +56,108 @@ class _PyMySqlConnection(pymysql.connections.Connection):  # type: ignore[misc]
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
 
+    def _request_authentication(self: Any) -> None:
+        if self._wants_tls and not self.server_capabilities & CLIENT.SSL:  # PyMySQL 1.1 would log in unencrypted
+            raise pymysql.err.OperationalError(CR.CR_SSL_CONNECTION_ERROR, "TLS is required, but the server has none")
+        super()._request_authentication()  # pyright: ignore[reportAttributeAccessIssue, reportUnknownMemberType]
+
+
+def _log_in(settings: dict[str, Any], timeout_s: float) -> Any:
+    def connect(password: bytes) -> Any:
+        timeouts = dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), timeout_s)
+        return _PyMySqlConnection(
+            **settings | timeouts | {"password": password},
+            autocommit=None,
+            charset="utf8mb4",
+            client_flag=CLIENT.FOUND_ROWS,
+        )
+
+    password = settings.get("password", b"")
+    try:
+        return connect(password.encode() if isinstance(password, str) else password)
+    except pymysql.err.MySQLError as error:
+        is_latin_1 = isinstance(password, str) and "\x80" <= max(password) <= "\xff"
+        if number_of(error) != ER.ACCESS_DENIED_ERROR or not is_latin_1:
+            raise
+    return connect(password.encode("latin-1"))  # PyMySQL's own encoding, for which the account may have been made
+
 
 class MySqlConnection:
-    """A connection to a MySQL server, used by one thread at a time.
-
-    ``settings`` are arguments for PyMySQL. ``where`` and ``table`` name the server and the table in error messages.
-    """
+    """A connection for one thread at a time. ``settings`` are for PyMySQL, ``where`` and ``table`` for messages."""
 
     def __init__(self, settings: dict[str, Any], where: str, table: str, timeout_s: float) -> None:
         self.closed = False
-        self.idle_since = monotonic()
         self._where = where
         self._table = table
+        self._pid = os.getpid()
+        began, timeout_s = monotonic(), max(1.0, timeout_s)
         try:
-            self._connection: Any = _PyMySqlConnection(
-                **settings,
-                autocommit=True,
-                charset="utf8mb4",
-                client_flag=CLIENT.FOUND_ROWS,
-                connect_timeout=max(1.0, timeout_s),
-                read_timeout=max(1.0, timeout_s),
-                write_timeout=max(1.0, timeout_s),
-                init_command="SET time_zone = '+00:00'",
-            )
+            self._connection: Any = _log_in(settings, timeout_s)
         except pymysql.err.MySQLError as error:
             raise self._refusal(error) or Unavailable(self._text(error)) from error
+        except (struct.error, IndexError, ValueError, UnboundLocalError) as error:
+            raise Unavailable(f"{where} does not answer like MySQL: {error}") from error
         except RuntimeError as error:  # PyMySQL raises this if the password needs encryption, and it lacks a package
             raise Unsupported(
                 f"MySQL at {where} wants an encrypted password: use TLS (?ssl_ca=…), or pip install cryptography"
             ) from error
+        descriptors.watch_socket(self._connection._sock)
+        try:
+            for statement in SESSION:
+                self.send(statement, (), timeout_s)
+            names = ("read_only", *(name for name, _ in CLUSTERS))
+            found = dict(self.send(f"SHOW VARIABLES WHERE Variable_name IN {names}", (), timeout_s)[1])
+            self.is_read_only = found.get("read_only", "OFF") != "OFF"
+            self.is_cluster = False
+            for variable in CLUSTERS.keys() & found.items():
+                self.is_cluster = True
+                self.send(CLUSTERS[variable], (), timeout_s)
+        except pymysql.err.MySQLError as error:
+            self.close()
+            raise self._refusal(error) or Unavailable(self._text(error)) from error
+        self.idle_since = self._checked_at = monotonic()
+        self._check_s = max(1.0, self._checked_at - began)  # a distant server is not a dead one
 
     def send(self, statement: str, values: Sequence[str], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
         """Run an SQL statement. Return the number of rows that it found or changed, and the rows."""
         self._connection._read_timeout = self._connection._write_timeout = max(0.01, timeout_s)
-        with self._connection.cursor() as cursor:
-            count = cursor.execute(statement % tuple(map(self._literal, values)))
-            return count, cursor.fetchall()
+        try:
+            with self._connection.cursor() as cursor:
+                count = cursor.execute(statement % tuple(map(self._literal, values)))
+                return count, cursor.fetchall()
+        except pymysql.err.MySQLError:
+            raise
+        except BaseException:  # after an interrupt, half a request may have been sent, or the reply may still arrive
+            self.abandon()
+            raise
 
     def _literal(self, value: str) -> str:
-        """Quote ``value`` as an SQL string literal."""
-        # Use PyMySQL's escaping only where it is needed, because it is slow on JSON: it escapes every double quote.
+        # PyMySQL's escaping is slow on JSON, since it escapes every double quote.
         if "'" in value or "\\" in value or not value.isascii():
             return str(self._connection.escape(value))
         return f"'{value}'"
 
     def failure(self, error: Exception) -> HoldfastError:
-        """Convert ``error``, raised while sending an SQL statement, to a holdfast exception, and return that. If it is
-        unknown whether the statement was executed, also close the connection.
-        """
-        if refusal := self._refusal(error):
-            return refusal
-        number = number_of(error)
-        if number < CR.CR_ERROR_FIRST and number not in (ER.QUERY_INTERRUPTED, ER.SERVER_SHUTDOWN, 0):
-            return HoldfastError(self._text(error))
-        self.close()
-        return OutcomeUnknown(self._text(error))
+        """Return what a statement's ``error`` means. Close the connection if a new one may reach a better server."""
+        refusal = self._refusal(error)
+        if refusal is None or number_of(error) in WRONG_SERVER:
+            self.close()
+        # Proxies have error numbers of their own, and may have passed the statement on.
+        return refusal or OutcomeUnknown(self._text(error))
 
     def _refusal(self, error: Exception) -> HoldfastError | None:
-        """Convert a MySQL error to a holdfast exception if it is a known kind of refusal, such as a missing
-        privilege. Otherwise return None.
-        """
+        """Return what ``error`` means if it proves that the statement had no effect."""
         number, text = number_of(error), self._text(error)
-        if number in NOT_EXECUTED:
+        if number in ROLLED_BACK:
             return Unavailable(text)
         if number in TOO_MANY:
             return Throttled(text, 0.5)
         if number in REFUSED:
             return Misuse(f"{text}; holdfast needs SELECT, INSERT, UPDATE and DELETE on the table {self._table}")
-        if number in READ_ONLY:
+        if number in WRONG_SERVER:
             return Unavailable(f"{text}; holdfast needs the primary, not a replica")
+        if number in (ER.BAD_FIELD_ERROR, ER.NO_DEFAULT_FOR_FIELD):
+            return Misuse(f"{text}; the table {self._table} is not holdfast's: name another one with ?table=")
         if number == ER.NET_PACKET_TOO_LARGE:
             return Misuse(f"{text}; store smaller values, or raise max_allowed_packet on the MySQL server")
         return None
@@ -117,18 +166,30 @@ class MySqlConnection:
         return f"MySQL at {self._where}: {error.args[-1] if error.args else type(error).__name__}"
 
     def is_fresh(self) -> bool:
-        """Ping the MySQL server, and return whether this idle connection still works."""
+        """Return whether the connection works and leads to a primary. This asks the server once in `IDLE_S`.
+
+        A former primary goes on answering reads, and takes the writes of an administrator's account.
+        """
+        if monotonic() - self._checked_at < IDLE_S:
+            return not self.closed
         try:
-            self._connection._read_timeout = 1.0
-            self._connection.ping(reconnect=False)
-        except (pymysql.err.MySQLError, OSError):
+            if self.is_read_only or self.send("SELECT @@read_only", (), self._check_s)[1][0][0] not in (0, "OFF"):
+                return False
+        except pymysql.err.MySQLError:
             return False
+        self._checked_at = monotonic()
         return True
 
     def close(self) -> None:
-        """Close the socket without sending MySQL's quit command. After a fork, the parent process may still be
-        using the same connection.
-        """
+        """Send the quit command, without which the server counts the connection as aborted, and close it."""
+        if not self.closed and self._pid == os.getpid():
+            self.closed, self._connection._write_timeout = True, 0.1
+            with contextlib.suppress(pymysql.err.MySQLError, OSError):
+                self._connection.close()
+        self.abandon()
+
+    def abandon(self) -> None:
+        """Close the socket without a word. After a fork, the parent may still be using the connection."""
         self.closed = True
         self._connection._force_close()
 

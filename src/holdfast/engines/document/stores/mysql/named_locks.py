@@ -11,7 +11,7 @@ from ...store import AdvisoryLocks
 from .connection import MySqlConnection
 
 REPLY_S = 5.0
-"""The extra seconds to wait for MySQL's reply to GET_LOCK, on top of the timeout that is passed to GET_LOCK itself."""
+"""How much longer than its own timeout the reply to GET_LOCK may take."""
 
 
 class NamedLocks(AdvisoryLocks):
@@ -46,8 +46,5 @@ class NamedLocks(AdvisoryLocks):
 
 
 def _lock_name(claim_id: str) -> str:
-    """Return the MySQL advisory lock name for the lock request ``claim_id``.
-
-    Each waiting client holds one such advisory lock. Releasing it wakes the client that is next in line.
-    """
+    """Return the name of a claim's advisory lock, which may have at most 64 characters."""
     return "holdfast:" + (claim_id if len(claim_id) <= 48 else hashlib.blake2b(claim_id.encode()).hexdigest()[:48])

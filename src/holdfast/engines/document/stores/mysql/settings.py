@@ -1,4 +1,4 @@
-"""Builds PyMySQL's connection settings, from a URL or from an existing connection that the application passes in."""
+"""Builds PyMySQL's settings from a URL, or from a connection of the application."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ def settings_of(connection: Any) -> dict[str, Any]:
     database: str | bytes | None = connection.db
     if not database:
         raise Misuse("the given PyMySQL connection names no database: pass database=… to pymysql.connect()")
-    # Find out whether the user asked for TLS. In newer releases of PyMySQL, `ssl` can be set even if they did not, so
-    # prefer `_ssl_required` where it exists.
+    # Newer releases of PyMySQL set `ssl` even if the user did not ask for TLS.
     wants_tls = getattr(connection, "_ssl_required", connection.ssl)
     settings = {name: getattr(connection, name) for name in ("host", "port", "user", "password", "unix_socket")}
     settings["database"] = database.decode(connection.encoding) if isinstance(database, bytes) else database
@@ -37,6 +36,8 @@ def parse_url(url: str, table: str) -> tuple[dict[str, Any], str]:
     if not database or "/" in database:
         raise Misuse("a mysql:// URL must end with the name of the database, as in mysql://user:password@host/database")
     settings: dict[str, Any] = {"host": host, "port": port, "database": database, **options}
+    if options.get("ssl_ca") == "system":
+        settings["ssl_ca"] = ""  # with None, PyMySQL would not check the host name
     if "ssl_ca" in options:
         settings |= {"ssl_verify_cert": True, "ssl_verify_identity": True}
     if parts.user:

@@ -1,7 +1,7 @@
-"""Stores holdfast's locks and values in one MySQL or MariaDB table, as one JSON document per row.
+"""Keeps documents in one table of MySQL or MariaDB, a row for each.
 
 Each call is a single statement in its own transaction. An UPDATE changes a row only if the row still has the expected
-version. If several clients INSERT the same key, only one succeeds. So nothing depends on the isolation level.
+version. If several clients INSERT the same key, only one succeeds.
 """
 
 from __future__ import annotations
@@ -15,18 +15,13 @@ import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import ER  # type: ignore[import-untyped]
 
 from .....clock import monotonic
-from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
-from ....common.connection_pool import ConnectionPool
+from .....errors import Misuse, OutcomeUnknown, Unavailable, shown
 from ....common.facts import ServerAccess
 from ...store import AdvisoryLocks, Document, DocumentStore
 from .connection import REFUSED, MySqlConnection, number_of
 from .named_locks import NamedLocks
+from .pool import ShrinkingPool
 from .settings import parse_url, settings_of
-
-MAX_CONNECTIONS = 8
-"""The maximum number of pooled MySQL connections per process. It is small because a server allows only 151 by default,
-and each query needs one only briefly.
-"""
 
 CREATE = """
 CREATE TABLE IF NOT EXISTS {table} (
@@ -40,8 +35,7 @@ _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 
 
 class MySqlStore(DocumentStore):
-    """A document store that keeps holdfast's data in one table of a MySQL or MariaDB database. The table's
-    default name is ``holdfast``.
+    """A document store in one table of a MySQL or MariaDB database.
 
     ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a PyMySQL
     connection. If you pass a connection, holdfast only copies its settings. It opens its own connections, which
@@ -62,15 +56,17 @@ class MySqlStore(DocumentStore):
         socket, context = self._settings.get("unix_socket"), self._settings.get("ssl")
         has_tls = "ssl_ca" in self._settings or context is not None
         is_checked = has_tls and (context is None or context.check_hostname)
-        self._where = str(socket or f"{self._settings['host']}:{self._settings['port']}")
-        self._identity = f"mysql:{self._where}/{self._settings['database']}/{self.table}"
+        host, port = self._settings["host"], self._settings["port"]
+        self._where = str(socket or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}"))
+        self._identity = f"mysql:{socket or f'{host}:{port}'}/{self._settings['database']}/{self.table}"
         if socket is None:
             has_login = "password" in self._settings or "ssl_cert" in self._settings
-            self.access = ServerAccess((self._settings["host"],), has_login, has_tls, is_checked)
+            self.access = ServerAccess((host,), has_login, has_tls, is_checked)
         self._pool = self._new_pool()
+        self._is_cluster = False
 
-    def _new_pool(self) -> ConnectionPool[MySqlConnection]:
-        return ConnectionPool(MAX_CONNECTIONS, self._connect, f"MySQL at {self.where}")
+    def _new_pool(self) -> ShrinkingPool:
+        return ShrinkingPool(self._connect, f"MySQL at {self.where}")
 
     @property
     def where(self) -> str:
@@ -100,18 +96,25 @@ class MySqlStore(DocumentStore):
         return [name for (name,) in self._query(statement, (after, prefix, prefix + "~"), timeout_s)]
 
     def time(self, timeout_s: float) -> float | None:
+        now = self._now(timeout_s)
+        return None if self._is_cluster else now
+
+    def rough_time(self, timeout_s: float) -> float | None:
+        return self._now(timeout_s)  # each node of a cluster has its own clock
+
+    def _now(self, timeout_s: float) -> float:
         return float(self._query("SELECT UNIX_TIMESTAMP(NOW(6))", (), timeout_s)[0][0])
 
     def settings(self, timeout_s: float) -> Mapping[str, str]:
         names = "'version', 'innodb_flush_log_at_trx_commit', 'read_only'"
-        return dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN ({names})", (), timeout_s))
+        found = dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN ({names})", (), timeout_s))
+        others = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name != %s"
+        return found | {"other_tables": str(self._query(others, (self.table,), timeout_s)[0][0])}
 
     def _query(self, statement: str, values: Sequence[str], timeout_s: float) -> Sequence[tuple[Any, ...]]:
-        """Run an SQL query, and return its rows."""
         try:
             return self._send(statement, values, timeout_s)[1]
-        except OutcomeUnknown as error:
-            # A query changes nothing, so report a lost reply as `Unavailable`, which is safe to retry.
+        except OutcomeUnknown as error:  # a query changes nothing
             raise Unavailable(*error.args) from None
 
     def _execute(self, statement: str, values: Sequence[str], timeout_s: float) -> int:
@@ -120,12 +123,19 @@ class MySqlStore(DocumentStore):
 
     def _send(self, statement: str, values: Sequence[str], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
         until = monotonic() + timeout_s
-        pool = self._pool  # use a local variable, because `close()` may replace `self._pool` during this call
+        pool = self._pool  # `close()` may replace it during this call
         connection = pool.take(timeout_s)
         try:
+            if not connection.is_fresh():  # the pool checks only connections that were idle
+                pool.discard_idle()
+                pool.discard(connection)
+                connection = pool.take(max(0.0, until - monotonic()))
+            if connection.is_read_only and not statement.startswith(("SELECT", "SHOW")):
+                connection.close()
+                raise Unavailable(f"MySQL at {self.where} is read-only; holdfast needs the primary, not a replica")
             for _ in range(2):
                 try:
-                    return connection.send(statement.format(table=self.table), values, until - monotonic())
+                    return connection.send(statement.format(table=f"`{self.table}`"), values, until - monotonic())
                 except pymysql.err.MySQLError as error:
                     number = number_of(error)
                     if number == ER.DUP_ENTRY:
@@ -137,28 +147,25 @@ class MySqlStore(DocumentStore):
                 f"the table {self.table} at {self.where} is missing again just after it was created: something "
                 "keeps dropping it"
             )
-        except HoldfastError:
-            raise
-        except BaseException:  # after an interrupt, the reply may still arrive on this connection
-            connection.close()
-            raise
         finally:
             pool.give_back(connection)
 
     def _create_table(self, connection: MySqlConnection, until: float) -> None:
+        command = " ".join(CREATE.format(table=f"`{self.table}`").split())
         try:
-            connection.send(CREATE.format(table=self.table), (), until - monotonic())
+            connection.send(command, (), until - monotonic())
         except pymysql.err.MySQLError as error:
             if number_of(error) not in REFUSED:
                 raise connection.failure(error) from error
-            command = " ".join(CREATE.format(table=self.table).split())
             raise Misuse(
                 f"holdfast creates its table on first use, and MySQL refused that: {error.args[-1]}; an administrator "
                 f"can run: {command}"
             ) from error
 
     def _connect(self, timeout_s: float) -> MySqlConnection:
-        return MySqlConnection(self._settings, self.where, self.table, timeout_s)
+        connection = MySqlConnection(self._settings, self.where, self.table, timeout_s)
+        self._is_cluster |= connection.is_cluster
+        return connection
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks:
         return NamedLocks(self._connect(timeout_s))
@@ -169,5 +176,5 @@ class MySqlStore(DocumentStore):
 
     def abandon(self) -> None:
         for connection in self._pool:
-            connection.close()
+            connection.abandon()
         self._pool = self._new_pool()

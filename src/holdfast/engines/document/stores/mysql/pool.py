@@ -1,0 +1,54 @@
+"""A pool that gives idle connections back to the server, which allows only 151 by default."""
+
+from __future__ import annotations
+
+import contextlib
+import queue
+import threading
+from collections.abc import Callable
+
+from ..... import descriptors
+from .....clock import monotonic
+from .....thread_queue import ThreadQueue
+from ....common.connection_pool import ConnectionPool
+from .connection import MySqlConnection
+
+MAX_CONNECTIONS = 8
+SPARE_S = 2.0
+"""How long a connection may be idle while the pool has another idle one."""
+LAST_S = 30.0
+"""The same for the last one. A holder should keep it between renewals, since a full server refuses new ones."""
+
+
+class ShrinkingPool(ConnectionPool[MySqlConnection]):
+    """A pool with a thread that closes idle connections, and runs only while there are any."""
+
+    def __init__(self, connect: Callable[[float], MySqlConnection], server: str) -> None:
+        super().__init__(MAX_CONNECTIONS, connect, server)
+        self._shrinking = threading.Lock()
+        self._closing: ThreadQueue[None] = ThreadQueue()
+
+    def give_back(self, connection: MySqlConnection) -> None:
+        super().give_back(connection)
+        if self.idle and self._shrinking.acquire(blocking=False):
+            try:
+                threading.Thread(target=self._shrink, name="holdfast-mysql-idle", daemon=True).start()
+            except RuntimeError:  # the interpreter is ending, or is out of threads
+                self._shrinking.release()
+
+    def _shrink(self) -> None:
+        while True:
+            with contextlib.suppress(queue.Empty):
+                self._closing.get(SPARE_S)
+            descriptors.check()
+            with contextlib.suppress(IndexError, ValueError, RuntimeError):  # none is left, or another thread took one
+                while monotonic() - (oldest := self.idle[0]).idle_since > (SPARE_S if len(self.idle) > 1 else LAST_S):
+                    self.idle.remove(oldest)
+                    self.discard(oldest)
+            self._shrinking.release()
+            if not self.idle or not self._shrinking.acquire(blocking=False):
+                return
+
+    def close(self) -> None:
+        super().close()
+        self._closing.put(None)
