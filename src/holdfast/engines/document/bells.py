@@ -1,10 +1,7 @@
-"""Sends notifications between clients by way of the database that stores their locks.
+"""Sends signals between the clients of a store that can wait for a document to change.
 
-Each client has one stored document as its inbox; the code calls it a *bell*. The client makes a database call that
-blocks until its inbox changes. It then reads the inbox and deletes it.
-
-Other clients append notifications to the inbox, one per line. The first line is not a notification, but a
-unique id of the latest write.
+Each client has one document as its inbox, the *bell*. Others append signals to it, one a line. The client waits for
+it, reads it and deletes it. The first line has the id of the latest write, and the date of the first.
 """
 
 from __future__ import annotations
@@ -15,34 +12,55 @@ from collections.abc import Callable, Sequence
 from ...errors import HoldfastError
 from ...model import Signal
 from .names import inbox_key
-from .steps import Ask, Steps
+from .steps import Ask, Call, Steps
 from .store import Document
 
 ATTEMPTS = 3
-"""How many times a client tries to add a notification to another client's inbox. An attempt fails if a third client
-writes to that inbox at the same time.
-"""
+"""How often a client tries to write to a bell that others write to as well."""
+
+UNHEARD_S = 60.0
+"""The age at which anybody may delete a bell, and the time between two sweeps. A wrong clock costs only a signal."""
+
+SWEPT = 16
+"""How many bells one sweep reads at most."""
 
 
-def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Send the notifications ``signals`` to another client, by appending them to its inbox in the database.
-
-    ``inbox`` is that client's id. ``ask`` makes a database call, and ``new_id`` generates a unique id for each write.
-
-    Errors are ignored, because clients also poll for anything that they miss.
-    """
+def ring(ask: Ask, new_id: Callable[[], str], wall: float, inbox: str, signals: Sequence[Signal]) -> Steps[None]:
+    """Append ``signals`` to a client's bell. Errors are ignored, because clients also poll."""
     key, lines = inbox_key(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
-    earlier, version = "", None
+    earlier, version, date = "", None, wall
     with contextlib.suppress(HoldfastError):
         for _ in range(ATTEMPTS):
-            if (yield from ask("write", key, f"{new_id()}\n{earlier}{lines}", version)) is not None:
+            if (yield from ask("write", key, f"{new_id()} {date:.0f}\n{earlier}{lines}", version)) is not None:
                 return
             found: Document | None = yield from ask("read", key)
-            earlier, version = ("", None) if found is None else (found.text.partition("\n")[2], found.version)
+            if found is None:
+                earlier, version, date = "", None, wall
+            else:
+                earlier, version, date = found.text.partition("\n")[2], found.version, _date(found)
 
 
 def signals_in(bell: Document) -> list[Signal]:
-    """Parse a client's inbox, and return the notifications in it. ``bell`` is the inbox: a database record to which
-    other clients append one notification per line.
-    """
+    """Return the signals in a bell."""
     return [Signal(kind, key) for kind, _, key in (line.partition(" ") for line in bell.text.splitlines()[1:])]
+
+
+def remove(key: str, timeout_s: float, wall: float | None = None) -> Steps[bool]:
+    """Delete a bell, or with ``wall`` only one that is old by then. Return whether the store has answered."""
+    found = yield Call("read", (key,), timeout_s)
+    if isinstance(found, Document) and (wall is None or abs(wall - _date(found)) > UNHEARD_S):
+        found = yield Call("delete", (key, found.version), timeout_s)
+    return not isinstance(found, Exception)
+
+
+def sweep(own: str, timeout_s: float, wall: float) -> Steps[None]:
+    """Delete old bells other than ``own``. Their clients have died, or do not listen."""
+    keys = yield Call("list", (inbox_key(""), ""), timeout_s)
+    for key in () if isinstance(keys, Exception) else keys[:SWEPT]:
+        if key != own and not (yield from remove(key, timeout_s, wall)):
+            return
+
+
+def _date(bell: Document) -> float:
+    date = bell.text.partition("\n")[0].partition(" ")[2]
+    return float(date) if date.isdecimal() else 0.0  # earlier releases write none

@@ -263,4 +263,5 @@ class Documents:
             return
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):
             theirs = [one for to, one in signals if to == inbox]
-            yield from ring(functools.partial(self.ask, until), self._environment.new_id, inbox, theirs)
+            ask = functools.partial(self.ask, until)
+            yield from ring(ask, self._environment.new_id, self._environment.wall(), inbox, theirs)

@@ -13,7 +13,7 @@ from ...contract import Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...messages import get_logger
 from ...model import NEVER_S, Turnstile
-from .bells import signals_in
+from . import bells
 from .client import DocumentClient
 from .documents import Environment
 from .names import inbox_key
@@ -53,12 +53,14 @@ class LinkOperations:
         self._unexpected = unexpected
         self._alarm = Alarm()
         self._sleeps_until = NEVER_S
+        self._may_have_bell = False
 
     def call(self, request: Request[T], timeout_s: float) -> Steps[T]:
         if self.is_closed:
             raise Misuse("this client is closed")
         client, until = self.client, self._clock() + timeout_s
         operation: Steps[T] = request.body(client, until)
+        self._may_have_bell |= self._environment.waits and request.op in ("enter", "renew")
         reply = yield from operation
         # A client that never waited has no background loop. Each release empties at most one queue, and deletes one.
         if request.op == "leave" and client.news.deliver is None and client.next_cleanup_at() <= self._clock():
@@ -93,11 +95,13 @@ class LinkOperations:
             log.debug("cannot read the queue of %s: %s", turnstile.address, error)
 
     def close(self) -> Steps[None]:
-        """Delete the empty queues that are due, and end the loops."""
+        """Delete the empty queues that are due and this client's bell, and end the loops."""
         until = self._clock() + CLOSE_S
         while not self.is_closed and self.client.next_cleanup_at() <= self._clock() < until:
             with contextlib.suppress(HoldfastError):
                 yield from self.client.clear_away(until)
+        if self._may_have_bell and not self.is_closed:
+            yield from bells.remove(inbox_key(self.client.inbox), CLOSE_S)
         self.is_closed = True
         self._alarm.ring()
 
@@ -125,11 +129,14 @@ class LinkOperations:
 
     def _hear(self, resync: Callable[[], None]) -> Steps[None]:
         """Deliver the signals that other clients write to this client's inbox."""
-        key = inbox_key(self.client.inbox)
+        key, sweep_at = inbox_key(self.client.inbox), -NEVER_S
         while not self.is_closed:
+            if sweep_at <= self._clock():
+                sweep_at = self._clock() + bells.UNHEARD_S
+                yield from bells.sweep(key, LOOK_S, self._environment.wall())
             found = yield Call("wait", (key, None), WAIT_S)
             if isinstance(found, Document):
-                for signal in signals_in(found):
+                for signal in bells.signals_in(found):
                     self.client.news.hear(signal)
                 found = yield Call("delete", (key, found.version), LOOK_S)
             if isinstance(found, Exception) and not self.is_closed:
