@@ -176,6 +176,9 @@ class StoreClient:
     def map(self) -> StoreMap:
         return self.registers.map
 
+    def now_ms(self) -> int:
+        return self._time.now_ms()
+
     async def execute(self, operation: Operation[T]) -> T:
         return await self.run(operation, STEP_S)
 

@@ -46,6 +46,9 @@ class StoreNodes(Backend):
       nodes are well.
     * ``long twins``: two nodes are cut off at once, at a moment at which no node has missed a write.
     * ``long blackout``: one node is cut off and misses writes, then all others are cut off, and all return together.
+    * ``long neglect``: a ``part`` in a run that has no repairs until late.
+    * ``long turn``: a ``turn`` that is measured in graces.
+    * ``long setback``: a node is cut off, and returns with a clock that has stood still meanwhile.
     """
 
     name = "store"
@@ -103,7 +106,7 @@ class StoreNodes(Backend):
     def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
         server = list(self.servers.values())[number]
         match fault.kind:
-            case "long bounce" | "long halt" | "long part":
+            case "long bounce" | "long halt" | "long part" | "long turn":
                 return self.broken(number, fault._replace(kind=fault.kind[5:])) if self.is_whole else None
             case "long twins":
                 return self._two_cut_off(number)
@@ -119,7 +122,10 @@ class StoreNodes(Backend):
             case "halt" if server.process is not None and server.process.backlog is None:
                 self.environment.scheduler.pause(server.process)
                 return partial(self.environment.scheduler.resume, server.process, self.environment.random)
-            case "part":
+            case "long setback" if self.is_whole:
+                mend = _made_lossy([routes[number] for routes in self.environment.request_routes])
+                return partial(_set_back, mend, server.clock, fault.for_s)
+            case "part" | "long neglect":
                 return _made_lossy([routes[number] for routes in self.environment.request_routes])
             case "turn":
                 mend = _made_lossy([routes[number] for routes in self.environment.request_routes])
@@ -220,6 +226,11 @@ def _restart_wiped(server: StoreServer) -> None:
     else:
         server.stop(wipe=True)
         server.start()
+
+
+def _set_back(mend: Callable[[], object], clock: Clock, by_s: float) -> None:
+    mend()
+    clock.step_wall(-by_s)
 
 
 def _slowed(routes: Sequence[Route]) -> Callable[[], object]:

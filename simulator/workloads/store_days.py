@@ -1,7 +1,8 @@
 """Workloads in which a store outlives its tombstones: keys are deleted, expire and return, while nodes are away.
 
 Times are measured in graces. The faults stay within what the store assumes: one node at a time loses its data or is
-away for long. Two are away only if neither has missed a deletion before, or in a blackout of all nodes.
+away for long. Two are away only if neither has missed a deletion before, or in a blackout of all nodes. Every fourth
+seed of `StoreDays` has one of the `HARDSHIPS` instead, and all other nodes answer.
 """
 
 from __future__ import annotations
@@ -26,6 +27,13 @@ KEYS = "klmnpqrs"
 GRACE = "store.data.record.GRACE_MS"
 OUTAGES = ("long bounce", "long bounce", "long halt", "long part", "long twins")
 BLACKOUT = "long blackout"
+NEGLECT = "long neglect"
+HARDSHIPS = (NEGLECT, BLACKOUT, "long turn", "long setback")
+"""In these, a node still has a deleted value when the tombstones are gone, and is not emptied. Nobody repairs until
+late; a blackout outlasts `HELD_MS`, as if it took a month or the nodes were full; a second node loses its data; a node
+returns with its clock behind.
+"""
+NOT_HELD = (("store.data.record.HELD_MS", 1000), ("lua.HELD", 1000))
 LOSES_DATA = ("bounce", "wipe", "turn")
 FILL_S = 30.0
 ALL_LARGE = (("store.data.record.SMALL_BYTES", 0), ("lua.SMALL", 0))
@@ -80,7 +88,7 @@ class StoreHours(Store):
         """Work until the run is over, and read all keys as soon as a node has returned."""
         plan, scheduler, random = host.plan, host.environment.scheduler, host.random
         grace_s = grace_of(plan)
-        returns = [fault.until for fault in plan.faults if fault.kind in (*OUTAGES, BLACKOUT)]
+        returns = [fault.until for fault in plan.faults if fault.kind in (*OUTAGES, *HARDSHIPS)]
         while scheduler.now < max(self.graces * grace_s, plan.calm_at):
             pause_s = random.random() * self.pause_graces * grace_s
             next_s = min((at - scheduler.now for at in returns if at > scheduler.now), default=pause_s)
@@ -132,6 +140,17 @@ class StoreDays(StoreHours):
     pause_graces = 0.25
     drift_share = 0.01
 
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        plan = super().fitted(plan)
+        if plan.seed % 4:
+            return plan
+        kind = HARDSHIPS[plan.seed // 4 % len(HARDSHIPS)]
+        outages = [fault for fault in plan.faults if fault.kind in (*OUTAGES, BLACKOUT)]
+        faults = tuple(fault._replace(kind=kind, on=outages[0].on) for fault in outages)
+        constants = (*plan.constants, *(NOT_HELD if kind == BLACKOUT else ()))
+        return plan.but(faults=faults, constants=constants, has_slow_messages=False)
+
     def begin(self, host: Host) -> None:
         host.runtime.spawn(_maintain_rarely(host), "maintainer")
 
@@ -141,6 +160,8 @@ async def _maintain_rarely(host: Host) -> None:
     client = client_of(host)
     with contextlib.suppress(HoldfastError):
         await client.maintainer.begin()
+    if host.plan.has(NEGLECT):
+        await client.sleep(grace_of(host.plan) * StoreDays.graces * 0.75)
     while host.index == 0:
         pause_s = grace_of(host.plan) * host.random.uniform(0.1, 0.4)
         maintainer = StoreMaintainer(client, founds=False)

@@ -9,9 +9,8 @@ import pytest
 from holdfast.store.data import record
 from holdfast.store.data.map import Sets, StoreMap
 from holdfast.store.data.record import Record, WriteStamp
-from holdfast.store.data.requests import SumRecords
-from holdfast.store.maintenance import copying, diagnosis
-from holdfast.store.protocol import caspaxos
+from holdfast.store.maintenance import diagnosis, repair
+from holdfast.store.protocol import caspaxos, polling
 from holdfast.store.protocol.polling import OperationRun, PollingContext
 from holdfast.store.protocol.read_poll import QuorumPoll
 from holdfast.store.protocol.write_polls import VoteCount
@@ -90,12 +89,12 @@ def only_the_maintainer_judges_ages(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QuorumPoll, "_is_witness", lambda self, name, compared_ms: True)
 
 
-def tombstones_go_while_no_repair_is_complete(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(copying, "SumRecords", lambda cursor, limit, *_: SumRecords(cursor, limit, False, record.MOST))
+def reads_believe_leftovers(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(polling, "may_have_leftovers", lambda *_: False)
 
 
-def time_alone_purges_tombstones(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(record, "HELD_MS", 0)
+def repairs_spread_leftovers(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(repair, "may_have_leftovers", lambda *_: False)
 
 
 def all_writers_draw_the_same_id(patch: pytest.MonkeyPatch) -> None:
@@ -153,8 +152,8 @@ def test_what_nodes_forgot_or_refused_and_nobody_noticed_is_found(
         (counters_start_again_after_a_purge, "store-days", 29),
         (the_token_of_an_old_tombstone_wins, "store-days", 26),
         (only_the_maintainer_judges_ages, "store-days", 14),
-        (tombstones_go_while_no_repair_is_complete, "store-days", 55),
-        (time_alone_purges_tombstones, "store-days", 13),
+        (reads_believe_leftovers, "store-days", 4),
+        (repairs_spread_leftovers, "store-days", 40),
         (all_writers_draw_the_same_id, "strict-counter", 4),
     ],
     ids=lambda one: getattr(one, "__name__", None),

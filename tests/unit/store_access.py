@@ -45,6 +45,7 @@ class Nodes:
         self.runs: dict[str, int] = {}
         self.started_s: dict[str, float] = {}
         self.synced: set[str] = set()
+        self.ahead_ms: dict[str, int] = {}
         self.down: set[str] = set()
         self.refusing: set[str] = set()
         self.evicting: dict[str, str] = {}
@@ -54,12 +55,15 @@ class Nodes:
 
     def add(self, *names: str) -> Servers:
         for name in names:
-            self.boxes[name] = MemoryKeyValues(self.now_ms)
+            self.boxes[name] = MemoryKeyValues(self._clock_of(name))
             self.runs[name] = 1
         return {name: Server(f"redis://{name}") for name in names}
 
     def now_ms(self) -> int:
         return int(self.now_s * 1000)
+
+    def _clock_of(self, name: str) -> Callable[[], int]:
+        return lambda: self.now_ms() + self.ahead_ms.get(name, 0)
 
     def lose_memory(self, *names: str) -> None:
         """Restart them without persistence."""
@@ -73,8 +77,8 @@ class Nodes:
 
     def node_at(self, name: str) -> StoreNode:
         if name not in self.synced:
-            return StoreNode(self.boxes[name], self.now_ms, run_id=str(self.runs[name]))
-        node = StoreNode(self.boxes[name], self.now_ms)
+            return StoreNode(self.boxes[name], self._clock_of(name), run_id=str(self.runs[name]))
+        node = StoreNode(self.boxes[name], self._clock_of(name))
         node.process = str(self.runs[name])
         return node
 
@@ -137,6 +141,9 @@ class MemoryAccess:
         self.random = random.Random(seed).random
         self.health = NodeHealth(map.servers, now=self.now, random=self.random)
         self.newest = map
+
+    def now_ms(self) -> int:
+        return self.nodes.now_ms()
 
     def now(self) -> float:
         return self.nodes.now_s

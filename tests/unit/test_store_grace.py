@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from store_access import MemoryAccess, Nodes, drive, place, put, serving
+from store_access import drive, place, put, serving
+from store_programs import GRACE_S, Program, Store
 
 from holdfast.errors import StaleToken, Unavailable
-from holdfast.store.client.operations import StoreOperations
 from holdfast.store.client.scan import KeyScan
 from holdfast.store.client.state import DEFAULTS, StoreClientState
 from holdfast.store.data.map import StoreMap
@@ -30,59 +30,6 @@ from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.node_states import accept_loss, distrust
 from holdfast.store.maintenance.repair import deliver_page
 from holdfast.store.maintenance.status import unready_nodes
-from holdfast.store.protocol.copies import CopyRules
-from holdfast.store.protocol.register import RegisterProtocol
-
-GRACE_S = GRACE_MS / 1000
-
-
-class Program(MemoryAccess):
-    """A client that does no maintenance."""
-
-    def __init__(self, nodes: Nodes, map: StoreMap, seed: int = 1, ahead_ms: int = 0) -> None:
-        super().__init__(nodes, map, seed)
-        self.now_ms = lambda: nodes.now_ms() + ahead_ms
-        self.registers = RegisterProtocol(map, self.health, wall_ms=self.now_ms, random=self.random)
-        self._operations = StoreOperations(self.registers, self.health, spread=False)
-
-    def call(self, verb: str, *args: Any) -> Any:
-        return self.nodes.run(getattr(self._operations, verb)(self.now() + 2, "k", *args))
-
-    def get(self) -> Any:
-        return self.call("get", None)
-
-    def copy_in(self, value: bytes | None) -> str:
-        return self.nodes.run(self.registers.copy_in([(b"k", value, 0)], CopyRules(), self.now() + 2))[0]
-
-    def listed(self) -> list[bytes]:
-        scan, found = KeyScan(self, b""), list[bytes]()
-        while not scan.done:
-            found += [key.key for key in self.nodes.run(scan.next_page()).keys]
-        return found
-
-
-class Store:
-    """Three nodes, named in the order in which clients ask them for the key ``k``."""
-
-    def __init__(self, replicas: int = 3, quorum: int = 2) -> None:
-        self.nodes = Nodes(())
-        self.map = StoreMap("s", "id", self.nodes.add(*"abc"[:replicas]), replicas, quorum, quorum, 4)
-        serving(self.nodes, self.map)
-        self.first, *_, self.last = self.map.sets(self.map.partition("k"))[0]
-        self.program = Program(self.nodes, self.map)
-
-    def repair(self) -> StoreMaintainer:
-        maintainer = StoreMaintainer(MemoryAccess(self.nodes, self.map))
-        drive(maintainer.round())
-        drive(maintainer.fill_all(30))
-        drive(maintainer.repair())
-        return maintainer
-
-    def live(self, graces: float) -> None:
-        """Let time pass, with the routine repairs."""
-        for _ in range(round(graces * 10)):
-            self.nodes.now_s += GRACE_S / 10
-            self.repair()
 
 
 def with_a_late_tombstone(store: Store, token: int) -> None:
@@ -407,15 +354,7 @@ def one_round(round: Any) -> Operation[Any]:
 def test_a_node_whose_clock_is_wrong_is_not_taken_for_outdated() -> None:
     store = Store()
     store.program.call("set", b"v", None)
-    node_at = store.nodes.node_at
-
-    def with_clock_behind(name: str) -> Any:
-        node = node_at(name)
-        if name == store.first:
-            node._now_ms = lambda: store.nodes.now_ms() - 3 * GRACE_MS  # pyright: ignore[reportPrivateUsage]
-        return node
-
-    store.nodes.node_at = with_clock_behind  # type: ignore[method-assign]
+    store.nodes.ahead_ms[store.first] = -3 * GRACE_MS
     marker = store.nodes.marker(store.first)
     assert marker is not None
     store.nodes.do(store.first, ChangeState(store.map.origin, marker.incarnation, marker.state, age_ms=0))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from store_access import Nodes, place, put, serving
+from store_access import MemoryAccess, Nodes, place, put, serving
 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import StoreMap
@@ -31,7 +31,7 @@ def nodes(map: StoreMap) -> Nodes:
 
 def copy(nodes: Nodes, map: StoreMap, sources: Sequence[str], targets: Sequence[str]) -> CopyPage:
     everywhere = range(map.partitions)
-    job = CopyJob(map, dict.fromkeys(everywhere, sources), dict.fromkeys(everywhere, targets), lambda: 0.5)
+    job = CopyJob(map, dict.fromkeys(everywhere, sources), dict.fromkeys(everywhere, targets), MemoryAccess(nodes, map))
     total = CopyPage(0, 0)
     for source in sources:
         cursor = 0

@@ -16,11 +16,6 @@ from holdfast.store.data.requests import NodeRequest, Round, ScanRecords
 KEYS = [f"k{number}" for number in range(60)]
 
 
-class Access(MemoryAccess):
-    def now_ms(self) -> int:
-        return self.nodes.now_ms()
-
-
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scan, "PAGE", 7)
@@ -31,18 +26,18 @@ def nodes() -> Nodes:
     return Nodes()
 
 
-def access_to(nodes: Nodes, **numbers: int) -> Access:
+def access_to(nodes: Nodes, **numbers: int) -> MemoryAccess:
     map = StoreMap("s", "id", nodes.add(*"abcde"), partitions=16, **numbers)
     serving(nodes, map)
     for number, key in enumerate(KEYS):
         put(nodes, map, key, b"v", number + 1)
     nodes.done.clear()
-    return Access(nodes, map)
+    return MemoryAccess(nodes, map)
 
 
-def found(access: Access, prefix: bytes = b"") -> list[bytes]:
+def found(access: MemoryAccess, prefix: bytes = b"") -> list[bytes]:
     keys: list[bytes] = []
-    one = KeyScan(access, prefix)  # type: ignore[arg-type]
+    one = KeyScan(access, prefix)
     while not one.done:
         keys += [key.key for key in drive(access.execute(one.next_page())).keys]
     return keys

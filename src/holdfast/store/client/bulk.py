@@ -14,10 +14,11 @@ from ..data.cache import ValueCache
 from ..data.requests import Operation, ScanRecords, ScanReply
 from ..maintenance.repair import FIRST_VALUES, next_count
 from ..maintenance.sending import checked
+from ..protocol.background import StoreClient
 from ..protocol.copies import KEPT, SAME, WRITTEN, CopyRules
 from ..protocol.register import RegisterProtocol, WriteItem
 from .node_time import NodeTime
-from .scan import PAGE, KeyPage, KeyScan, ScanContext, ask
+from .scan import PAGE, KeyPage, KeyScan, ask
 
 T = TypeVar("T")
 
@@ -72,7 +73,7 @@ def added(one: Restored, other: Restored) -> Restored:
     return Restored(*map(sum, zip(one, other, strict=True)))
 
 
-class BulkAccess(ScanContext, Protocol):
+class BulkAccess(StoreClient, Protocol):
     """The interface that bulk operations, such as export and import, need from a client of the key-value store."""
 
     registers: RegisterProtocol

@@ -19,17 +19,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
 from ..data.ages import away_too_long
-from ..data.map import StoreMap
+from ..data.leftovers import may_have_leftovers
 from ..data.record import Record, RecordKey, newest_of
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
 from ..maintenance.probing import PROBE_WITHIN_S
 from ..maintenance.sending import NoAnswer, checked, send_all
-from ..transport.node_health import NodeHealth
+from ..protocol.background import StoreClient, begin_run
 
 PAGE = 500
 """The approximate number of keys that a scan reads from a server in one request. Redis needs about a
@@ -44,33 +45,13 @@ class KeyPage(NamedTuple):
     again: frozenset[int] = frozenset()
 
 
-class ScanContext(Protocol):
-    """What a key scan needs from a client of the key-value store. It needs to know the servers and their health, and
-    the current time to skip expired keys.
-    """
-
-    @property
-    def map(self) -> StoreMap:
-        """The current configuration of the key-value store, including its list of servers."""
-        ...
-
-    @property
-    def health(self) -> NodeHealth:
-        """The client's record of which of the store's servers are responding, and how fast."""
-        ...
-
-    def now_ms(self) -> int:
-        """Return the time in milliseconds since 1970, by the clocks of the store's servers."""
-        ...
-
-
 class KeyScan:
     """A scan of all keys in a store that begin with a prefix."""
 
     # If `copied` is true, the scan finds only keys whose values were imported into the store and have not been
     # changed by a client since.
 
-    def __init__(self, context: ScanContext, prefix: bytes, *, copied: bool = False) -> None:
+    def __init__(self, context: StoreClient, prefix: bytes, *, copied: bool = False) -> None:
         self._context, self._prefix, self._copied = context, prefix, copied
         self._map = context.map
         self._failed: dict[str, Exception] = {}
@@ -105,6 +86,7 @@ class KeyScan:
             }
             later = yield from self._found_later(found)
             yield from self._check_ages()
+            yield from self._drop_leftovers(found)
         except NodeFailed as error:
             return KeyPage([], self._fail(error))
         if self._context.map is not self._map:
@@ -220,6 +202,17 @@ class KeyScan:
         outdated = yield from ages.outdated_among(ages.suspects(self._witnesses), self._map, PROBE_WITHIN_S)
         if outdated:
             raise NodeFailed(min(outdated), str(away_too_long(min(outdated))))
+
+    def _drop_leftovers(self, found: dict[RecordKey, Record]) -> Operation[None]:
+        """Remove the keys that a quorum does not confirm, if the page's node may have leftovers."""
+        now_ms = self._context.now_ms()
+        keys = [key for key, head in found.items() if head.value_at(now_ms) is not None]
+        if keys and may_have_leftovers(self._map, self._witnesses.values(), now_ms):
+            with suppress(Unavailable):
+                read = yield from begin_run(self._context, self._map).read(keys, heads=True)
+                for key, heads in zip(keys, read, strict=True):
+                    if newest_of(heads.values()).value_at(now_ms) is None:
+                        del found[key]
 
     def _replies(self, name: str, answer: Any) -> Sequence[Any]:
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from statistics import median_low
+from statistics import median, median_low
 from typing import NamedTuple
 
 from ...errors import Unavailable
@@ -54,6 +54,15 @@ def away_too_long(name: str) -> Unavailable:
     )
 
 
+def clock_trouble(name: str, replies: Mapping[str, ProbeReply]) -> str:
+    """Return what is wrong with a node's clock, or "" if it is within a quarter of the grace of the median."""
+    ahead_ms = replies[name].now_ms - median(reply.now_ms for reply in replies.values())
+    if abs(ahead_ms) <= GRACE_MS // 4:
+        return ""
+    how = "ahead of" if ahead_ms > 0 else "behind"
+    return f"has a clock that is {abs(ahead_ms) / 60_000:,.0f} minutes {how} those of the other nodes: set it right"
+
+
 def _all_answered(count: int, answers: Answers) -> bool:
     return len(answers) >= count
 
@@ -78,7 +87,7 @@ class NodeAges:
         """Record what an answer of a node that has its data says about its last comparison."""
         if self._compared_ms.get(name) != compared_ms:
             self._compared_ms = {**self._compared_ms, name: compared_ms}
-            self.lagging = lagging(self._by_one_clock())
+            self.lagging = lagging(self.by_one_clock(self._compared_ms))
 
     def learn(self, map: StoreMap, replies: Mapping[str, ProbeReply]) -> frozenset[str]:
         """Judge all nodes by their replies to a probe, and return those that are outdated."""
@@ -91,7 +100,7 @@ class NodeAges:
         now_ms = median_low([reply.now_ms for reply in replies.values()] or [0])
         self._ahead_ms = {**self._ahead_ms, **{name: reply.now_ms - now_ms for name, reply in replies.items()}}
         self._compared_ms = compared_ms
-        times_ms = self._by_one_clock()
+        times_ms = self.by_one_clock(compared_ms)
         self.lagging = suspects = lagging(times_ms)
         ages_ms = {name: now_ms - at_ms for name, at_ms in times_ms.items()}
         outdated = frozenset(name for name in suspects if is_outdated(map, name, ages_ms[name], ages_ms, silent))
@@ -125,5 +134,6 @@ class NodeAges:
         verdict = self._verdict
         return verdict.outdated if verdict.lagging == self.lagging and self._now() < verdict.until else None
 
-    def _by_one_clock(self) -> dict[str, int]:
-        return {name: at_ms - self._ahead_ms.get(name, 0) for name, at_ms in self._compared_ms.items()}
+    def by_one_clock(self, times_ms: Mapping[str, int]) -> dict[str, int]:
+        """Convert a time of each node from its own clock to the median of the clocks."""
+        return {name: at_ms - self._ahead_ms.get(name, 0) for name, at_ms in times_ms.items()}

@@ -13,7 +13,7 @@ from typing import Protocol, TypeVar
 from ...errors import Misuse
 from ..data.map import Servers, StoreMap
 from ..data.requests import Operation
-from ..transport.node_health import NodeHealth
+from ..protocol.background import StoreClient
 from .repair import CopyPage
 
 T = TypeVar("T")
@@ -24,25 +24,11 @@ sleeps for the other half.
 """
 
 
-class StoreAccess(Protocol):
-    """The interface through which background maintenance, such as repair and rebalancing, uses a store's client."""
-
-    @property
-    def map(self) -> StoreMap:
-        """The latest store map: the list of the store's servers, which also determines which of them keep each key."""
-        ...
-
-    @property
-    def health(self) -> NodeHealth:
-        """Which servers of the store answer, and how fast."""
-        ...
+class StoreAccess(StoreClient, Protocol):
+    """The interface through which repair and rebalancing use a store's client."""
 
     def now(self) -> float:
         """Return the monotonic time in seconds."""
-        ...
-
-    def random(self) -> float:
-        """Return a random number from 0 to 1."""
         ...
 
     async def execute(self, operation: Operation[T]) -> T:

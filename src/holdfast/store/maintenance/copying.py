@@ -67,7 +67,7 @@ class NodeCopier:
                 f"wait until the missing nodes are back, or accept that some writes may be lost ({command})",
             )
             return
-        job = CopyJob(map, sources, dict.fromkeys(sources, (name,)), access.random)
+        job = CopyJob(map, sources, dict.fromkeys(sources, (name,)), access)
         # The claim makes the node's old records look new, so the tombstones that they lack must start a new grace too.
         for source in job.scanned:
             await self._sums(source, renews=True)
@@ -102,7 +102,7 @@ class NodeCopier:
         sums = {name: await self._sums(name, renews=renews) for name in names}
         differing, complete = to_compare(map, sums)
         sources = {at: [name for name in present if name in map.sets(at)[0]] for at, present in differing.items()}
-        await self._copy(CopyJob(map, sources, differing, access.random, fills=False))
+        await self._copy(CopyJob(map, sources, differing, access, fills=False))
         await self._survey.probe()
         # A node's age counts from the start, since it may have missed writes to keys that were already compared.
         return len(differing), [

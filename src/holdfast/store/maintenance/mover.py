@@ -210,7 +210,7 @@ class DataMover:
         map = self._storage.map
         await self._tell_epoch(map, map.servers)
         markers = await self._markers(map)
-        job = to_move(map, pending, markers, self._access.random)
+        job = to_move(map, pending, markers, self._access)
         scanned: set[str] = set()
         await self._finish(job, scanned, markers)
         for source in job.scanned:
@@ -281,14 +281,11 @@ class DataMover:
         return ChangeProgress(done, self.partitions, counts.sent, counts.size, self._began, self._wall())
 
 
-def to_move(
-    map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
-) -> CopyJob:
+def to_move(map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], client: StoreAccess) -> CopyJob:
     """Plan a rebalancing of the replicated store: choose the servers to copy each shard from and to.
 
     ``pending`` holds the numbers of the shards that have yet to move. ``map`` lists their old and new
-    servers, and ``markers`` says which are healthy. ``random`` is a random number generator, stored in the
-    plan for use during the copy.
+    servers, and ``markers`` says which are healthy.
     """
     # If too few of a partition's servers are available, it is left out of this copy plan, and has to move later.
     sources: dict[int, Sequence[str]] = {}
@@ -307,7 +304,7 @@ def to_move(
                 continue
             joining = able
         sources[partition], targets[partition] = found, joining
-    return CopyJob(map, sources, targets, random)
+    return CopyJob(map, sources, targets, client)
 
 
 def _moving(map: StoreMap) -> list[int]:

@@ -6,30 +6,38 @@ then sent only to those that lack it. So each record is sent once, however many 
 A copy must not look like a new write, so it keeps its version. Servers may also have a minimum version for writes to a
 key, called its *fence*. The copy carries the highest fence found on any replica.
 
-Sometimes copying is not enough. Suppose that the newest value is on too few servers for a quorum, and its version is
-below a fence. Servers with that fence refuse the value, so its write may never have succeeded. The function `settle`
-then writes the key again to a quorum, with a new version. After that, all reads agree.
+A value that is on too few nodes and below a fence may never have been acknowledged, and the nodes with that fence
+refuse it. A leftover must not spread. For both, `settle` writes the key again through CASPaxos.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
-from ..data.ages import lagging
-from ..data.map import Sets, StoreMap
-from ..data.record import FENCED, GRACE_MS, KEPT, NONE, Record, RecordKey, WriteStamp, client_writer, newest_of
+from ..data.leftovers import may_have_leftovers, sift
+from ..data.map import StoreMap
+from ..data.record import (
+    FENCED,
+    GRACE_MS,
+    KEPT,
+    NONE,
+    Record,
+    RecordKey,
+    WriteStamp,
+    highest_stamp,
+    newest_of,
+    replaces,
+)
 from ..data.requests import (
     DropHints,
     DropRecords,
-    FenceReply,
     Operation,
     ProbeNode,
     ProbeReply,
-    RaiseFence,
     ReadHints,
     ReadRecords,
     RecordsReply,
@@ -38,9 +46,9 @@ from ..data.requests import (
     WriteRecords,
     WriteReply,
 )
+from ..protocol import caspaxos
+from ..protocol.background import StoreClient, begin_run
 from .sending import MapOutdated, checked, send, send_all
-
-T = TypeVar("T")
 
 PAGE = 250
 """How many records to read per request when scanning a server. Redis handles this many in less than a millisecond."""
@@ -70,7 +78,7 @@ class CopyJob(NamedTuple):
     sources: Mapping[int, Sequence[str]]
     # The nodes to copy to, for each partition. They receive only the records that they lack.
     targets: Mapping[int, Sequence[str]]
-    random: Callable[[], float]
+    client: StoreClient
     # If False, a target that is no source gets only later records of the keys that it has. The mover brings the rest.
     fills: bool = True
 
@@ -95,9 +103,6 @@ class CopyPage(NamedTuple):
     size: int = 0
 
 
-# The following functions copy records to the replicas that lack them.
-
-
 def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
     """Read one batch of key-value records from the server ``name``, starting at ``cursor``, and copy them to
     the replicas that lack them.
@@ -109,7 +114,7 @@ def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
     missing, unsettled = yield from _compare_page(job, keys)
     sent, size, refused = yield from _send_copies(job, missing)
     for key in (*unsettled, *refused):
-        yield from settle(job.map, key, job.targets[key.partition], job.random, job.sources[key.partition])
+        yield from settle(job, key)
     return CopyPage(scanned.cursor, len(scanned.records), sent, size)
 
 
@@ -128,15 +133,19 @@ def _compare_page(job: CopyJob, keys: Sequence[RecordKey]) -> Operation[tuple[li
             asked[name].append(key)
     answers = yield from send_all({name: [ReadRecords(some, heads=True)] for name, some in asked.items()})
     heads: defaultdict[RecordKey, dict[str, Record]] = defaultdict(dict)
+    compared_ms: dict[str, int] = {}
     for name, some in asked.items():
         reply: RecordsReply = checked(name, answers[name])[0]
-        _check_marker(job.map, name, reply.marker)
+        marker = _checked_marker(job.map, name, reply.marker)
+        if marker.state != markers.EMPTY:
+            compared_ms[name] = marker.compared_ms
         for key, head in zip(some, reply.records, strict=True):
             heads[key][name] = head
     missing: list[_MissingCopies] = []
     unsettled: list[RecordKey] = []
+    leftovers = yield from _leftovers(job, heads, compared_ms)
     for key in keys:
-        copies = _compare(job, key, heads[key])
+        copies = None if key in leftovers else _compare(job, key, heads[key])
         if copies is None:
             unsettled.append(key)
         elif copies.targets:
@@ -144,7 +153,23 @@ def _compare_page(job: CopyJob, keys: Sequence[RecordKey]) -> Operation[tuple[li
     return missing, unsettled
 
 
-def _check_marker(map: StoreMap, name: str, data: bytes | None) -> None:
+def _leftovers(
+    job: CopyJob, heads: Mapping[RecordKey, Mapping[str, Record]], compared_ms: Mapping[str, int]
+) -> Operation[set[RecordKey]]:
+    """Return the keys whose newest record is a leftover."""
+    map, now_ms = job.map, job.client.now_ms()
+    if not may_have_leftovers(map, compared_ms.values(), now_ms):
+        return set()
+    votes = {key: {name: some[name] for name in some if name in compared_ms} for key, some in heads.items()}
+    newest = {key: newest_of(some.values()) for key, some in votes.items() if some}
+    ages = job.client.health.ages
+    doubted = [key for key in newest if sift(map, map.sets(key.partition), votes[key], compared_ms, ages, now_ms)]
+    if doubted:
+        votes.update(zip(doubted, (yield from begin_run(job.client, map).read(doubted, heads=True)), strict=True))
+    return {key for key, head in newest.items() if all(replaces(head, one) for one in votes[key].values())}
+
+
+def _checked_marker(map: StoreMap, name: str, data: bytes | None) -> markers.NodeMarker:
     if data is None:
         raise Unavailable(f"node {name} lost its data, so it cannot take part in copying the store's data now")
     marker = markers.unpack(data)
@@ -155,6 +180,7 @@ def _check_marker(map: StoreMap, name: str, data: bytes | None) -> None:
             f"this client's list of the store's nodes is outdated: node {name} already has version "
             f"{marker.epoch} of the list"
         )
+    return marker
 
 
 def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _MissingCopies | None:
@@ -233,74 +259,21 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
     return [records[index] for index in range(len(missing))]
 
 
-def settle(
-    map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float], sources: Sequence[str] = ()
-) -> Operation[None]:
-    """Make the replicas of ``key`` agree, by running a round of Paxos that writes its newest value again.
-
-    The round needs a quorum, and also every server in ``targets``. Raise `Unavailable` if too few answer, or if other
-    clients keep writing the key.
-
-    ``random`` supplies the tie-breaker for the Paxos proposal number. The caller has judged the ages of ``targets`` and
-    ``sources``. Any other node counts only if it does not lag.
-    """
-    sets = map.sets(key.partition)
-    names = sorted({name for kept in sets for name in kept})
-    heads = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
-    highest = max((reply.records[0].highest for reply in _replies(heads, RecordsReply).values()), default=NONE)
+def settle(job: CopyJob, key: RecordKey) -> Operation[None]:
+    """Write ``key`` again to a quorum and to the job's targets. Raise `Unavailable` if that fails."""
+    sources, targets = frozenset(job.sources[key.partition]), job.targets[key.partition]
+    names = sorted(sources.union(targets))
     for _ in range(TRIES):
-        fence = WriteStamp(highest.token, highest.counter + 1, client_writer(random()))
-        answers = yield from send_all({name: [RaiseFence(map.origin, key, fence)] for name in names})
-        promises = _replies(answers, FenceReply)
-        highest = max((reply.record.highest for reply in promises.values()), default=highest)
-        compared_ms = {name: reply.compared_ms for name, reply in promises.items() if _has_vote(reply.state)}
-        unjudged = lagging(compared_ms) - {*targets, *sources}
-        states = {
-            name: reply.state for name, reply in promises.items() if reply.outcome == KEPT and name not in unjudged
-        }
-        if _enough(map, sets, targets, states):
-            newest = newest_of(promises[name].record for name in states if _has_vote(states[name]))
-            if newest.stamp == NONE:
-                return
-            rewritten = newest._replace(stamp=fence, fence=fence)
-            answers = yield from send_all({name: [WriteRecords(map.origin, [(key, rewritten)])] for name in names})
-            writes = _replies(answers, WriteReply)
-            states = {name: reply.state for name, reply in writes.items() if reply.outcomes[0] == KEPT}
-            if _enough(map, sets, targets, states):
-                return
-            highest = max((stamp for reply in writes.values() for stamp in reply.highest if stamp), default=highest)
+        answers = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
+        highest = highest_stamp(checked(name, answers[name])[0].records[0] for name in names)
+        record = yield from caspaxos.rewrite(begin_run(job.client, job.map), key, highest, sources)
+        answers = yield from send_all({name: [WriteRecords(job.map.origin, [(key, record)])] for name in targets})
+        if all(checked(name, answers[name])[0].outcomes[0] == KEPT for name in targets):
+            return
     raise Unavailable(
         f"the replicas of the key {key.key[:40]!r} on {', '.join(names)} still differ after several attempts "
-        "to repair them: too few of these nodes answer, or clients keep writing the key; try again later"
+        "to repair them, since clients keep writing the key; try again later"
     )
-
-
-def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
-    return {
-        name: answer[0]
-        for name, answer in answers.items()
-        if not isinstance(answer, Exception) and isinstance(answer[0], kind)
-    }
-
-
-def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether a write has reached a quorum of replicas, and also every server in ``targets``. ``states`` has an
-    entry for each server that accepted it.
-
-    ``sets`` normally holds one set of replicas. During rebalancing it holds the old set and the new
-    one, and each needs a quorum.
-    """
-    # Nodes that have lost their data do not count towards a quorum.
-    voted = {name for name, state in states.items() if _has_vote(state)}
-    return set(targets) <= states.keys() and all(len(voted.intersection(names)) >= map.write for names in sets)
-
-
-def _has_vote(state: str) -> bool:
-    return state != markers.EMPTY
-
-
-# The following functions deliver writes that one node kept for another that was unavailable (hinted handoff), and
-# delete data that a node no longer has to keep.
 
 
 def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operation[CopyPage]:

@@ -21,9 +21,7 @@ from ..data.requests import (
     Operation,
     Round,
 )
-
-WITHIN_S = 3.0
-"""The timeout in seconds for a request that background maintenance sends to a server."""
+from ..protocol.background import WITHIN_S
 
 
 class MapOutdated(HoldfastError):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from ..data.ages import clock_trouble
 from ..data.map import Server, StoreMap
 from ..data.marker import BEHIND, EMPTY, SERVING, SYNCED
 from .diagnosis import MISSED, to_fill
@@ -28,7 +29,7 @@ class NodeStatus(NamedTuple):
     - ``age_s``: the seconds since this node was last known to have all its data. A comparison with the
       other nodes establishes that.
     - ``hinted``: the unavailable nodes for which this node holds writes to deliver later.
-    - ``trouble``: why the node does not answer, rejects writes, or loses values. Empty if nothing is wrong.
+    - ``trouble``: why the node does not answer, rejects writes or loses values, or that its clock is wrong.
     - ``synced``: True if acknowledged writes survive a restart of the node, False if they may be lost, and
       None if that is unknown.
     - ``evicts``: the node's policy for evicting keys when its memory is full. Empty if it never evicts any.
@@ -176,13 +177,14 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
         trouble = str(survey.silent.get(name, "")).removeprefix(f"node {name}: ")
         return NodeStatus(name, server.url, server.weight, server.zone, "does not answer", trouble=trouble)
     refuses = f"takes no writes: {reply.refuses}" if reply.refuses else ""
+    troubles = refuses, eviction_trouble(reply, strict=map.strict), clock_trouble(name, survey.replies)
     status = NodeStatus(
         name,
         server.url,
         server.weight,
         server.zone,
         _waiting(map) if name in diagnosis.waiting else diagnosis.unusable.get(name, UNMARKED),
-        trouble="; ".join(filter(None, (refuses, eviction_trouble(reply, strict=map.strict)))),
+        trouble="; ".join(filter(None, troubles)),
         synced=reply.run_id == SYNCED,
         evicts=reply.evicts,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ...messages import get_logger
+from ..data.ages import clock_trouble
 from ..data.marker import NEW, unpack
 from ..data.requests import ProbeReply
 from ..transport.node_health import PROBE_S
@@ -79,12 +80,11 @@ class NodeSurvey:
         for name, why in diagnosis.unusable.items():
             self.warn(name, f"node {name} {why}")
         for name in diagnosis.markers:
+            if why := clock_trouble(name, replies):
+                self.warn(f"{name} clock", f"node {name} {why}")
             if why := eviction_trouble(replies[name], strict=access.map.strict):
-                # The Redis server `name` may silently evict keys when its memory is full, so move it to the
-                # back of the order for reads.
                 health.set_aside(name, 3 * PROBE_S)
-                # Warn about key eviction, except in admin tools, which print a warning of their own. Only those tools
-                # have `_may_create_store` set to False.
+                # Admin tools, which create no store, print a warning of their own.
                 if self._may_create_store:
                     self.warn(f"{name} evicts", f"node {name} {why}")
 

@@ -126,6 +126,21 @@ def read(
         highest, seen = highest_stamp(found.values(), votes.highest), newest_of([newest, *known]).stamp
 
 
+def rewrite(run: OperationRun, key: RecordKey, highest: WriteStamp, awaited: frozenset[str]) -> Operation[Record]:
+    """Write the newest record of ``key`` again above ``highest``, after hearing the ``awaited`` nodes."""
+    while True:
+        fence = run.context.next_stamp(highest)
+        poll = yield from run.promise(key, fence, awaited)
+        votes = poll.votes
+        if votes.won and awaited.isdisjoint(votes.no):
+            record = run.context.rewritten(poll.newest[0], fence)
+            (votes,) = yield from run.write_back([(key, record)])
+            if votes.won:
+                return record
+        yield from run.pause()
+        highest = max(fence, votes.highest)
+
+
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
     """Apply the conditional write ``change`` to ``key``, using the CASPaxos consensus protocol. ``run`` sends the
     requests. ``highest`` is the key's highest version seen so far.

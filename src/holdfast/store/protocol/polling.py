@@ -10,11 +10,14 @@ starts the poll again with it.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, Unavailable
 from ..data.ages import away_too_long
+from ..data.leftovers import may_have_leftovers, sift
 from ..data.map import StoreMap
 from ..data.marker import VOTES_HOLD_S
 from ..data.record import GRACE_MS, Record, RecordKey, WriteStamp, client_writer
@@ -163,25 +166,45 @@ class OperationRun:
     and retries them until the operation's deadline.
     """
 
-    def __init__(self, context: PollingContext, until: float) -> None:
+    def __init__(self, context: PollingContext, until: float, without: frozenset[str] = frozenset()) -> None:
         self.context = context
         self._health = context.health
         self._until = until
+        self._without = without  # the nodes whose records it does not ask for
         self._pauses = 0
 
     def read(
         self, keys: Sequence[RecordKey], *, heads: bool = False, spread: bool = False
     ) -> Operation[list[dict[str, Record]]]:
-        """Read each key from a quorum of its servers.
-
-        Raise `Unavailable` if too few servers answer.
-        """
+        """Read each key from a quorum of its nodes, leaving out leftovers. Raise `Unavailable` if too few answer."""
         self.check_reachable(keys, self.context.map.read)
         poll = ReadPoll(keys, heads=heads, spread=spread)
         yield from self.settle(poll)
         if not poll.settled:
             raise self.failed(Unavailable, "too few nodes answered", poll)
+        for doubted, indexes in self._doubts(keys, poll.found, poll).items():
+            with suppress(Unavailable, Misuse):
+                found = yield from self._ask_others(doubted).read([keys[index] for index in indexes], heads=heads)
+                for index, records in zip(indexes, found, strict=True):
+                    poll.found[index] = records
         return poll.found
+
+    def _doubts(
+        self, keys: Sequence[RecordKey], found: Sequence[dict[str, Record]], poll: QuorumPoll
+    ) -> dict[frozenset[str], list[int]]:
+        """`sift` the records of each key, and return the indexes of the undecided keys by the doubted nodes."""
+        map, now_ms = self.context.map, self.context.wall_ms()
+        if not may_have_leftovers(map, poll.witnesses.values(), now_ms):
+            return {}
+        doubts: dict[frozenset[str], list[int]] = defaultdict(list)
+        for index, key in enumerate(keys):
+            if doubted := sift(map, map.sets(key.partition), found[index], poll.witnesses, poll.ages, now_ms):
+                doubts[doubted].append(index)
+        return doubts
+
+    def _ask_others(self, doubted: frozenset[str]) -> OperationRun:
+        """Return a run that has half of the time left. If it fails, the value counts: it may be acknowledged."""
+        return OperationRun(self.context, self._until - self.left_s / 2, self._without | doubted)
 
     def write(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
         """Write ``records`` to their replicas. For each record, return a `VoteCount`, which says whether a
@@ -215,17 +238,16 @@ class OperationRun:
                 f"to the nodes that lack it): {unknown}"
             ) from None
 
-    def promise(self, key: RecordKey, fence: WriteStamp) -> Operation[FencePoll]:
-        """Ask the servers that keep ``key`` to promise that they will refuse writes with a version older than
-        ``fence``, as in the first phase of Paxos.
-
-        Raise `Unavailable` if too few servers answer.
-        """
+    def promise(self, key: RecordKey, fence: WriteStamp, awaited: frozenset[str] = frozenset()) -> Operation[FencePoll]:
+        """Raise the fence of ``key`` on a quorum of its nodes. Raise `Unavailable` if too few answer."""
         self.check_reachable((key,), self.context.map.write)
-        poll = FencePoll(key, fence)
+        poll = FencePoll(key, fence, awaited - self._without)
         yield from self.settle(poll)
         if not poll.settled:
             raise self.failed(Unavailable, "too few nodes answered", poll)
+        for doubted in self._doubts([key], [poll.promised], poll) if poll.votes.won else ():
+            with suppress(Unavailable, Misuse):
+                return (yield from self._ask_others(doubted).promise(key, fence))
         return poll
 
     def pause(self) -> Operation[None]:
@@ -264,7 +286,7 @@ class OperationRun:
         """
         context, health = self.context, self._health
         map, began, tries = context.map, health.now(), 0
-        poll.ages = health.ages
+        poll.ages, poll.now_ms, poll.without = health.ages, context.wall_ms, self._without
         poll.begin(map)
         while True:
             requests = poll.requests(health)

@@ -11,7 +11,7 @@ A server's reply counts only if all of these are true:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -69,8 +69,10 @@ class QuorumPoll:
     Subclasses raise it if they must wait for a slow server.
     """
 
+    # The run that settles the poll sets these three.
     ages: NodeAges
-    """The client's knowledge of the nodes' ages. The run that settles the poll sets it."""
+    now_ms: Callable[[], int]
+    without: frozenset[str]
 
     def __init__(self) -> None:
         self.later_epoch = 0
@@ -224,6 +226,8 @@ class ReadPoll(QuorumPoll):
             for names in self._sets[index]:
                 lacking = read - len(found.keys() & names)
                 ordered = order(names)
+                if self.without:
+                    ordered = [name for name in ordered if name not in self.without]
                 if self._poor:
                     ordered = sorted(ordered, key=self._poor.__contains__)
                 for name in ordered:

@@ -262,13 +262,11 @@ class WritePoll(QuorumPoll):
 
 
 class FencePoll(QuorumPoll):
-    """The first phase of a conditional write (the prepare phase in Paxos): a request that asks a key's replicas to
-    reject, from now on, any write with a version below ``fence``.
-    """
+    """The prepare phase of Paxos. It asks for a quorum's promises, and waits for the ``awaited`` nodes as well."""
 
-    def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
+    def __init__(self, key: RecordKey, fence: WriteStamp, awaited: frozenset[str]) -> None:
         super().__init__()
-        self._key, self._fence = key, fence
+        self._key, self._fence, self._awaited = key, fence, awaited
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
@@ -279,7 +277,7 @@ class FencePoll(QuorumPoll):
     def requests(self, health: NodeHealth) -> NodeRequests:
         request = RaiseFence(self._map.origin, self._key, self._fence)
         self.troubles.update(health.barred)
-        done = self.votes.yes | self.votes.no | health.barred.keys()
+        done = self.votes.yes | self.votes.no | health.barred.keys() | self.without
         return {name: (request,) for name in self.votes.names if name not in done}
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
@@ -304,7 +302,8 @@ class FencePoll(QuorumPoll):
 
     @property
     def settled(self) -> bool:
-        return self.votes.won or self.votes.lost
+        votes = self.votes
+        return votes.lost or (votes.won and not self._awaited.difference(votes.yes, votes.no))
 
     @property
     def lacking(self) -> set[str]:

@@ -1,0 +1,39 @@
+"""Lets scans and repairs use the quorums of the protocol."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from ..data.map import StoreMap
+from ..transport.node_health import NodeHealth
+from .polling import OperationRun, PollingContext
+
+WITHIN_S = 3.0
+"""The timeout of one request in the background."""
+
+
+class StoreClient(Protocol):
+    """What scans and repairs need from a client."""
+
+    @property
+    def map(self) -> StoreMap:
+        """The latest store map that the client knows."""
+        ...
+
+    @property
+    def health(self) -> NodeHealth:
+        """Which nodes answer, and how fast."""
+        ...
+
+    def now_ms(self) -> int:
+        """Return the Unix time in milliseconds, by the nodes' clocks."""
+        ...
+
+    def random(self) -> float:
+        """Return a random number from 0 to 1."""
+        ...
+
+
+def begin_run(client: StoreClient, map: StoreMap) -> OperationRun:
+    context = PollingContext(map, client.health, wall_ms=client.now_ms, random=client.random)
+    return context.begin(client.health.now() + WITHIN_S)
