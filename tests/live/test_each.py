@@ -346,6 +346,12 @@ def test_no_input_is_nothing_to_do(jobs: Jobs) -> None:
     assert "nothing to do" in err
 
 
+def test_a_single_worker_keeps_failed_tries_out_of_a_pipe(jobs: Jobs) -> None:
+    code, out, err = jobs.run("-j1", "-I%", "--", "sh", "-c", "echo % {}; ! mkdir once", lines=[b"x"])
+    assert (code, out) == (0, "x {}\n")
+    assert "x {}\nholdfast: 'x' failed with exit code 1; trying again" in err
+
+
 def test_what_the_command_prints_passes_through(jobs: Jobs) -> None:
     code, out, _ = jobs.run("--", "printf", "<%s>\\n", "{}", lines=ODD)
     assert code == 0

@@ -26,7 +26,7 @@ LINES = st.lists(st.binary(max_size=12).map(lambda line: line.translate(None, b"
 
 
 def items_of(given: JobInput) -> list[JobItem]:
-    return list(given.items_except((), 0, 1))
+    return sorted(given.items_except((), 0, 1))
 
 
 def found(lines: list[bytes]) -> list[tuple[bytes, int]]:
@@ -85,7 +85,7 @@ def test_a_print_is_extended_by_what_is_added(lines: list[bytes], data: st.DataO
 @given(LINES, st.integers(1, 9))
 def test_every_item_belongs_to_one_partition(lines: list[bytes], partitions: int) -> None:
     given_ = JobInput(lines)
-    shares = [list(given_.items_except((), number, partitions)) for number in range(partitions)]
+    shares = [sorted(given_.items_except((), number, partitions)) for number in range(partitions)]
     assert [one for share in shares for one in share] == items_of(given_)
     assert [one.items for one in given_.fingerprints(partitions)] == [len(share) for share in shares]
 

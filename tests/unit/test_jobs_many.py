@@ -69,7 +69,7 @@ def test_a_member_holds_a_few_blocks_of_what_is_left_and_no_more(fleet: Fleet, m
     def watched(part: OwnedPartition, fresh: Sequence[JobItem]) -> None:
         nonlocal most
         add(part, fresh)
-        most = max(most, sum(len(one._fresh) for one in member._partitions.owned.values()))
+        most = max(most, sum(len(one.fresh) for one in member._partitions.owned.values()))
 
     add = OwnedPartition.add
     monkeypatch.setattr(OwnedPartition, "add", watched)

@@ -10,9 +10,7 @@ import pytest
 from job_members import Fleet, lines
 
 from holdfast.errors import HoldfastError
-from holdfast.jobs.items import item
-from holdfast.jobs.job_input import JobInput
-from holdfast.jobs.printing import OrderedPrinter, OutputPrinter
+from holdfast.jobs.printing import OutputPrinter
 from holdfast.lab.servers import eventually
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
@@ -35,25 +33,29 @@ def test_outputs_of_several_workers_do_not_mix(fleet: Fleet, capfd: pytest.Captu
     assert re.fullmatch(r"((item \d) error\n\2 error\n\2 error\n)+", err)
 
 
-def test_outputs_come_in_the_order_of_the_input(fleet: Fleet, capfd: pytest.CaptureFixture[str]) -> None:
-    fleet.member([b"item 3"], ("true", "{}")).run()
-    given = JobInput(lines(8))
-    fails_once = 'echo "$1"; grep -qx "$1" "$0" || { echo "$1" >> "$0"; exit 1; }'
-    command = ("sh", "-c", fails_once, str(fleet.log), "{}")
-    fleet.log.touch()
-    fleet.member(given=given, argv=command, workers=4, printer=OrderedPrinter(given)).run()
-    assert capfd.readouterr().out.splitlines() == [f"item {n}" for n in range(8) if n != 3]
+@pytest.mark.parametrize("keeps_order", [False, True])
+def test_only_the_try_that_is_recorded_prints_to_stdout(
+    fleet: Fleet, capfd: pytest.CaptureFixture[str], keeps_order: bool
+) -> None:
+    code = 'echo "$1"; case "$1" in *1) ! mkdir "$0" 2> /dev/null;; *2) exit 3;; esac'
+    command = ("sh", "-c", code, str(fleet.folder / "once"), "{}")
+    fleet.member(lines(4), command, retry=1, keep_going=True, printer=OutputPrinter(keeps_order=keeps_order)).run()
+    out, err = capfd.readouterr()
+    assert (out.splitlines() if keeps_order else sorted(out.splitlines())) == [f"item {n}" for n in range(4)]
+    assert sorted(err.splitlines()) == ["item 1", "item 2"]
+    assert "'item 1' failed with exit code 1; trying again" in fleet.said
 
 
-def test_an_output_is_printed_when_all_before_it_are_there(capfd: pytest.CaptureFixture[str]) -> None:
-    printer = OrderedPrinter(JobInput(lines(4)))
-    printed = []
-    for number in (2, 0, 9, 1, 1):
-        printer.hold(b"%d\n" % number, item(b"item %d" % number, 1).id)
-        printed.append(capfd.readouterr().out)
-    assert printed == ["", "0\n", "", "1\n2\n", ""]
-    printer.finish()
-    assert capfd.readouterr().out == "9\n1\n"  # of another member's input, and run once more
+def test_an_item_whose_lease_was_lost_is_neither_printed_nor_recorded(
+    fleet: Fleet, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("holdfast.jobs.partition.OwnedPartition.lost", property(lambda part: bool(fleet.ran)))
+    member = fleet.member(lines(1), fleet.logging("echo out"), partitions=1, printer=OutputPrinter())
+    later = fleet.start(member)
+    eventually(lambda: member._summary.refused)
+    member.interrupt()
+    later.result()
+    assert (capfd.readouterr(), fleet.records()) == (("", "out\n"), [])
 
 
 def test_what_comes_after_the_end_of_a_command_is_printed(fleet: Fleet, capfd: pytest.CaptureFixture[str]) -> None:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
+import os
+from types import SimpleNamespace
 
 import pytest
 
-from holdfast.cli.progress import progress_bar
+from holdfast.cli.progress import BarKeeper, progress_bar
+from holdfast.jobs.printing import OutputPrinter
 
 
 class Stream(io.StringIO):
@@ -30,3 +34,22 @@ def test_only_a_terminal_that_can_overwrite_a_line_shows_it(
     with progress_bar("joining") as bar:
         assert (bar is not None) is shown
     assert ("joining" in stream.getvalue()) is shown
+
+
+@pytest.mark.parametrize(
+    ("output", "is_terminal", "screen"),
+    [(b"", True, ""), (b"a\n", False, "a\n"), (b"a\n", True, "<erase>a\n<bar>"), (b"a", True, "<erase>a\n<bar>")],
+)
+def test_the_bar_gives_way_only_to_output_on_the_screen_and_returns_at_once(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], output: bytes, is_terminal: bool, screen: str
+) -> None:
+    monkeypatch.setattr("holdfast.cli.progress.REDRAW_S", 600)
+    monkeypatch.setattr("holdfast.cli.progress.stat", SimpleNamespace(S_ISREG=lambda mode: not is_terminal))
+    monkeypatch.setattr("os.isatty", lambda descriptor: is_terminal)
+    with contextlib.closing(BarKeeper(SimpleNamespace(refresh=lambda: os.write(2, b"<bar>")))) as keeper:
+        printer = OutputPrinter(keeper.aside)
+        with printer.capturing() as captured:
+            os.write(captured.stderr.entry, output)
+            printer.show(captured, counts=True)
+        printer.finish()
+    assert capfd.readouterr().err.replace("\r\033[2K", "<erase>") == screen

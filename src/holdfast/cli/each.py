@@ -21,7 +21,7 @@ from ..jobs.command import JobCommand
 from ..jobs.dry_run import planned_commands
 from ..jobs.job_input import JobInput
 from ..jobs.member import JobMember
-from ..jobs.printing import OrderedPrinter, OutputPrinter, allow_files
+from ..jobs.printing import Aside, OutputPrinter, allow_files
 from ..jobs.reading import start_reading
 from ..jobs.records import MAX_PARTITIONS, PARTITIONS, JobRecords
 from ..jobs.report import JobSettings
@@ -42,7 +42,7 @@ from .each_output import (
 from .engine_options import Options, engine_options, ttl_option
 from .output import say
 from .parameters import CMD, DURATION, DurationType
-from .streams import has_input
+from .streams import has_input, is_terminal
 from .verbs import Verb
 
 WAIT_S = 60.0
@@ -190,16 +190,13 @@ def only_looks(options: Options) -> bool:
 @click.option(
     "--keep-order",
     is_flag=True,
-    help=(
-        "Print output in the order of the input lines, even if the commands finish in a different order. Also "
-        "works with --results."
-    ),
+    help=("Start the items and print their output in the order of the input. Also works with --results."),
 )
 @click.option(
     "--ungroup",
     "-u",
     is_flag=True,
-    help="Print the output of CMD at once, even if lines of several CMDs mix. By default it is printed when CMD ends.",
+    help="Print the output of CMD at once, even if lines of several CMDs mix, and also that of failed tries.",
 )
 @click.option(
     "--collect",
@@ -296,8 +293,8 @@ def command(
             items.wait_until_complete(math.inf)
             print_commands(planned_commands(records, run, settings, items))
             return
-        with progress() as show:
-            printer = choose_printer(items, workers, keep_order and not run.collect, ungroup, show is not None)
+        with progress() as (show, aside):
+            printer = choose_printer(workers, run.collect, keep_order, ungroup, aside)
             member = JobMember(records, run, settings, items, tell=say, show=show, printer=printer)
             with handling(ENDING, lambda signum, frame: member.interrupt(signum)):
                 summary = member.run()
@@ -310,17 +307,15 @@ def command(
 
 
 def choose_printer(
-    items: JobInput, workers: int, keep_order: bool, ungroup: bool, has_bar: bool
+    workers: int, collect: bool, keep_order: bool, ungroup: bool, aside: Aside | None
 ) -> OutputPrinter | None:
-    """Return an object that keeps the output of a batch job's parallel commands from getting mixed up. With
-    ``keep_order``, it also prints in input order.
-
-    Return None if the commands can write straight to stdout and stderr.
-    """
-    if not keep_order and (ungroup or workers == 1):
+    """Return the printer of the commands' output, or None if they write straight to stdout and stderr."""
+    keep_order = keep_order and not collect
+    # A person who watches a single command wants its output at once. A file or a pipe must get no failed tries.
+    if ungroup or (workers == 1 and not keep_order and (collect or is_terminal(sys.stdout))):
         return None
     allow_files(workers)
-    return OrderedPrinter(items, has_bar) if keep_order else OutputPrinter(has_bar)
+    return OutputPrinter(aside, keeps_order=keep_order)
 
 
 def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:

@@ -16,11 +16,11 @@ import click
 from ..errors import Misuse
 from ..jobs.items import identity
 from ..jobs.job_input import JobInput
-from ..jobs.printing import OrderedPrinter
+from ..jobs.printing import Aside
 from ..jobs.report import JobProgress, JobSummary
 from ..numbers import count
 from .output import printable, say
-from .progress import progress_bar
+from .progress import BarKeeper, progress_bar
 
 GNU_PARALLEL_SYNTAX = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
 
@@ -51,14 +51,11 @@ def warn_of_braces(cmd: tuple[str, ...]) -> None:
 
 
 @contextlib.contextmanager
-def progress() -> Generator[Callable[[JobProgress], None] | None]:
-    """Show a progress bar inside the ``with`` block, and yield the function that updates it.
-
-    Yield None if stderr is not a terminal.
-    """
-    with progress_bar("joining") as bar:
+def progress() -> Generator[tuple[Callable[[JobProgress], None] | None, Aside | None]]:
+    """Show a progress bar, and yield the functions that update it and move it aside; None without a terminal."""
+    with progress_bar("joining", redraws=False) as bar:
         if bar is None:
-            yield None
+            yield None, None
             return
 
         def show(seen: JobProgress) -> None:
@@ -69,13 +66,14 @@ def progress() -> Generator[Callable[[JobProgress], None] | None]:
                 bar.reset(task.id, total=seen.items, completed=over)
             bar.update(task.id, total=seen.items, completed=over, description=described(seen, task.speed))
 
-        yield show
+        with contextlib.closing(BarKeeper(bar)) as keeper:
+            yield show, keeper.aside
 
 
 def described(seen: JobProgress, per_s: float | None) -> str:
     rate = "" if per_s is None else f"{per_s:,.0f}/s, " if per_s >= 10 else f"{per_s:.1f}/s, "
     failed = f", {seen.failed} failed" if seen.failed else ""
-    return f"{rate}{seen.running} running here, {seen.partitions} partitions owned{failed}"
+    return f"{rate}{seen.running} running here{failed}"
 
 
 def print_summary(summary: JobSummary) -> None:
@@ -138,10 +136,9 @@ def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = No
         for one in records:
             click.echo(json.dumps(one))
         return
-    printer = OrderedPrinter(order)
-    for one in records:
-        printer.hold(json.dumps(one).encode() + b"\n", identity(os.fsencode(one["item"]), one["occurrence"]).hex())
-    printer.finish()
+    texts = ((identity(os.fsencode(one["item"]), one["occurrence"]).hex(), json.dumps(one)) for one in records)
+    for text in order.sorted(texts):
+        click.echo(text)
 
 
 def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import stat
 import sys
+import threading
+import time
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 
@@ -12,13 +16,15 @@ from .streams import can_overwrite
 if TYPE_CHECKING:
     from rich.progress import Progress
 
+REDRAW_S = 0.25
+
+PIPE_S = 0.01
+"""How long the reader of a pipe, such as ``tee``, gets to print before the bar returns."""
+
 
 @contextlib.contextmanager
-def progress_bar(description: str, total: int | None = None) -> Generator[Progress | None]:
-    """Show a progress bar during a ``with`` block, and yield the `rich.progress.Progress` object that controls it.
-
-    Yield None if stderr is not a terminal, or is one that cannot overwrite a line.
-    """
+def progress_bar(description: str, total: int | None = None, *, redraws: bool = True) -> Generator[Progress | None]:
+    """Show a progress bar during the block. Yield None if stderr cannot overwrite a line."""
     if not can_overwrite(sys.stderr):
         yield None
         return
@@ -34,6 +40,47 @@ def progress_bar(description: str, total: int | None = None) -> Generator[Progre
 
     times = (TimeElapsedColumn(), TextColumn("left:"), TimeRemainingColumn())
     columns = (BarColumn(), MofNCompleteColumn(), TextColumn("{task.description}"), *times)
-    with Progress(*columns, console=Console(stderr=True), transient=True, refresh_per_second=4) as bar:
+    with Progress(
+        *columns, console=Console(stderr=True), transient=True, auto_refresh=redraws, refresh_per_second=1 / REDRAW_S
+    ) as bar:
         bar.add_task(description, total=total)
         yield bar
+
+
+class BarKeeper:
+    """Redraws a bar until `close`, but never in the middle of other output."""
+
+    def __init__(self, bar: Progress) -> None:
+        self._bar = bar
+        self._lock = threading.Lock()
+        self._erased = threading.Event()
+        self._is_closed = False
+        threading.Thread(target=self._redraw, name="holdfast-bar", daemon=True).start()
+
+    @contextlib.contextmanager
+    def aside(self, target: int) -> Generator[None]:
+        """Erase the bar while the block writes to the descriptor ``target``, unless that is a file."""
+        if stat.S_ISREG(os.fstat(target).st_mode):
+            yield
+            return
+        with self._lock:
+            os.write(2, b"\r\033[2K")
+            yield
+            if os.isatty(target):
+                self._bar.refresh()
+            else:
+                self._erased.set()
+
+    def _redraw(self) -> None:
+        while not self._is_closed:
+            if self._erased.wait(REDRAW_S):
+                time.sleep(PIPE_S)
+            with self._lock:
+                self._erased.clear()
+                if not self._is_closed:
+                    self._bar.refresh()
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+        self._erased.set()

@@ -1,7 +1,7 @@
-"""Captures the output of one run of a batch job's command, so that it can be printed in one piece afterwards.
+"""Captures the output of one run of a job's command, so that it can be printed in one piece afterwards.
 
-The command writes to pipes, and a thread copies the data to temporary files. Letting the command write directly to the
-files would be unsafe. For example, ``echo done > /dev/stderr`` would reopen the file and erase the earlier output.
+The command writes to pipes, which a thread copies to temporary files. If it wrote to the files itself,
+``echo done > /dev/stderr`` would reopen one and erase the earlier output.
 """
 
 from __future__ import annotations
@@ -68,9 +68,10 @@ class CapturedStream:
             else:
                 self.pipe = None
 
-    def print(self, target: int) -> None:
-        """Write the captured output that has not been printed yet to the file descriptor ``target``."""
-        self.printed = copy(self.file, self.printed, None, target)
+    def unprinted(self) -> tuple[int, int]:
+        """Return the start and end of what is not printed yet, and count it as printed."""
+        start, self.printed = self.printed, os.fstat(self.file.fileno()).st_size
+        return start, self.printed
 
     def pass_on(self, target: int) -> None:
         """Let a background ``cat`` forward the rest to ``target``, so that it arrives even after this process exits."""
@@ -90,6 +91,7 @@ class CapturedOutput:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
+        self.target = STDOUT  # where the command's stdout is printed
         self._error: OSError | None = None
         self._copier = threading.Thread(target=self._copy, name="holdfast-output", daemon=True)
         try:
@@ -121,8 +123,8 @@ class CapturedOutput:
         """Print what the command's background processes have written, and forward whatever they write later."""
         with self._lock:
             self._take()
-            for stream, target in ((self.stderr, STDERR), (self.stdout, STDOUT)):
-                stream.print(target)
+            for stream, target in ((self.stderr, STDERR), (self.stdout, self.target)):
+                copy(stream.file, *stream.unprinted(), target)
                 stream.pass_on(target)
 
     def close(self) -> None:
@@ -161,10 +163,11 @@ def cannot_keep(error: OSError) -> HoldfastError:
     )
 
 
-def copy(source: IO[bytes], start: int, end: int | None, target: int) -> int:
-    """Copy from ``start`` to ``end``, or to the file's end if that is None. Return the offset reached."""
-    while end is None or start < end:
-        size = PIECE_BYTES if end is None else min(PIECE_BYTES, end - start)
+def copy(source: IO[bytes], start: int, end: int, target: int) -> bytes:
+    """Copy from ``start`` to ``end``, and return the last byte."""
+    piece = b""
+    while start < end:
+        size = min(PIECE_BYTES, end - start)
         if hasattr(os, "pread"):
             piece = os.pread(source.fileno(), size, start)
         else:
@@ -174,7 +177,7 @@ def copy(source: IO[bytes], start: int, end: int | None, target: int) -> int:
             break
         write(target, piece)
         start += len(piece)
-    return start
+    return piece[-1:]
 
 
 def write(target: int, data: bytes) -> None:

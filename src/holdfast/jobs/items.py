@@ -6,6 +6,7 @@ occurrences in its own input only, so two processes with the same input do not d
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
@@ -41,6 +42,8 @@ class JobItem(NamedTuple):
     occurrence: int
     block: int = 0
     failed: bool = False
+    position: float = math.inf
+    """Its place in this process's input, if that was looked up."""
 
     @property
     def text(self) -> str:

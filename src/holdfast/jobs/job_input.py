@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import sqlite3
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -11,7 +12,7 @@ from typing import Any
 from ..clock import monotonic
 from ..errors import HoldfastError
 from ..thread_queue import longest_sleep_s
-from .items import InputFingerprint, JobItem, blocks, check_line, id_range, identity
+from .items import InputFingerprint, JobItem, check_line, id_range, identity
 
 CACHE_KIB = 16_000
 
@@ -19,7 +20,8 @@ TABLES = """
 CREATE TABLE item (id BLOB PRIMARY KEY, occurrence INTEGER, line BLOB, position INTEGER) WITHOUT ROWID;
 CREATE TABLE repeated (line BLOB PRIMARY KEY, times INTEGER) WITHOUT ROWID;
 CREATE TABLE known (id BLOB PRIMARY KEY) WITHOUT ROWID;
-CREATE TABLE fresh (id BLOB PRIMARY KEY) WITHOUT ROWID
+CREATE TABLE fresh (id BLOB PRIMARY KEY) WITHOUT ROWID;
+CREATE TABLE sorted (position, text)
 """
 
 
@@ -126,13 +128,20 @@ class JobInput:
             return True
 
     def has(self, id: str) -> bool:
-        return self.position(id) is not None
+        return self.position(id) < math.inf
 
-    def position(self, id: str) -> int | None:
-        """Return the position of the item ``id``, from 0, or None if it is not in this input."""
+    def position(self, id: str) -> float:
+        """Return the position of the item ``id``, from 0, or infinity if it is not in this input."""
         with self._changed:
             row = self._db.execute("SELECT position FROM item WHERE id = ?", (bytes.fromhex(id),)).fetchone()
-        return None if row is None else row[0]
+        return math.inf if row is None else row[0]
+
+    def sorted(self, texts: Iterable[tuple[str, str]]) -> Iterator[str]:
+        """Return the texts of (id, text) in the order of the items. This works once."""
+        with self._writing() as execute:
+            for id, text in texts:
+                execute("INSERT INTO sorted VALUES (?, ?)", (self.position(id), text))
+        return (row[0] for row in self._rows("SELECT text FROM sorted ORDER BY position", ()))
 
     def fingerprints(self, partitions: int) -> list[InputFingerprint]:
         """Return the fingerprint of each partition's items, to compare with what is published."""
@@ -147,13 +156,14 @@ class JobInput:
         return (row[0] for row in rows)
 
     def items_except(self, known: Iterable[bytes], partition: int, partitions: int) -> Iterator[JobItem]:
-        """Return the items of ``partition`` whose ids are not in ``known``."""
+        """Return the items of ``partition`` whose ids are not in ``known``, in order."""
         ids = [(id,) for id in known]
         with self._writing():
             self._db.execute("DELETE FROM known")
             self._db.executemany("INSERT OR IGNORE INTO known VALUES (?)", ids)
         rows = self._rows(
-            "SELECT id, line, occurrence FROM item WHERE id BETWEEN ? AND ? AND id NOT IN (SELECT id FROM known)",
+            "SELECT id, line, occurrence FROM item WHERE id BETWEEN ? AND ? AND id NOT IN (SELECT id FROM known) "
+            "ORDER BY position",
             id_range(partition, partitions),
         )
         return _as_items(rows)
@@ -184,16 +194,10 @@ class JobInput:
             query = "SELECT 1 FROM fresh WHERE id BETWEEN ? AND ? LIMIT 1"
             return [one for one in range(partitions) if execute(query, id_range(one, partitions)).fetchone()]
 
-    def next_block(self, partition: int, partitions: int) -> list[JobItem]:
-        """Return the next block of unpublished items of ``partition``, or an empty list."""
-        with self._changed:
-            rows = self._db.execute(
-                "SELECT id, line, occurrence FROM fresh JOIN item USING (id) WHERE id BETWEEN ? AND ?",
-                id_range(partition, partitions),
-            )
-            for block in blocks(_as_items(rows)):
-                return block
-        return []
+    def unpublished_items(self, partition: int, partitions: int) -> Iterator[JobItem]:
+        """Return the unpublished items of ``partition``, in order."""
+        query = "SELECT id, line, occurrence FROM fresh JOIN item USING (id) WHERE id BETWEEN ? AND ? ORDER BY position"
+        return _as_items(self._rows(query, id_range(partition, partitions)))
 
     def mark_published(self, items: Sequence[JobItem]) -> None:
         """Mark ``items`` as published, by this process or another."""

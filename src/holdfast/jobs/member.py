@@ -16,6 +16,7 @@ from ..messages import get_logger
 from ..sync import Lease, Share
 from ..thread_queue import ThreadQueue
 from .command import JobCommand
+from .in_order import OrderedPartitions
 from .job_check import JobCheck
 from .job_input import JobInput
 from .partitions import OwnedPartitions
@@ -37,6 +38,9 @@ LOOK_MAX_S = 1.0
 
 LOOK_SHARE = 0.1
 """The largest fraction of its time that a member spends reading the job's progress."""
+
+SETTLE_S = 1.0
+"""After so long without a new partition, a member that is not alone assumes that it has its share."""
 
 REVOKE_TIMEOUT_S = 1e8
 """A hand-over waits for the running commands practically for ever, since a command may take days."""
@@ -77,7 +81,9 @@ class JobMember:
         # A lower count later means that the engine has lost data.
         self._most_items = 0
         self._summary = JobSummary(records.job, "finished", member=owner)
-        self._partitions = OwnedPartitions(records, owner)
+        self._ordered = OrderedPartitions(records, owner, given) if printer and printer.keeps_order else None
+        self._partitions = self._ordered or OwnedPartitions(records, owner)
+        self._assigned_at = monotonic()
         self._sharing = WorkSharing(command.batch)
         wake = partial(self._wake.put, None)
         self._runner = ItemRunner(records, command, settings, self._partitions, self._summary, tell, wake, printer)
@@ -189,6 +195,9 @@ class JobMember:
     def _assigned(self, partition: int, lease: Lease) -> None:
         has_work = self._counters is not None and self._counters.is_unfinished(partition)
         self._partitions.add(partition, lease, has_work)
+        self._assigned_at = monotonic()
+        if self._ordered and len(self._ordered.owned) == self._ordered.state.partitions:
+            self._wake.put(None)
 
     def _guard(self, body: Callable[..., None], *args: Any) -> None:
         """Run a thread's ``body``. If it raises, stop the member and keep the error for the main thread."""
@@ -249,11 +258,16 @@ class JobMember:
             self._summary.status = "stopped"
             return None
         self._partitions.state = state
+        published = self._publisher.published
         is_done_here = self._publisher.is_done and self._partitions.idle
         publishing = bool(self._records.publishers().members())
         self._judge_failures(publishing)
         known = self._known if state == before and not publishing else None
-        counters = self._count(known)
+        if self._ordered and (self._ordered.allowed >= 0 or self._has_share(state)):
+            counters = self._count(None if published > self._ordered.allowed else known)
+            self._ordered.allow(published)
+        else:
+            counters = self._count(known)
         is_over = is_done_here and not publishing and not counters.unfinished
         if is_over and known is not None:
             # Read everything before declaring the job finished: a restarted engine may have lost recent writes.
@@ -267,9 +281,15 @@ class JobMember:
             )
         self._known = None if publishing else counters
         if self._show is not None:
-            commands, owned = len(self._partitions.commands), len(self._partitions.owned)
-            self._show(JobProgress(counters.items, counters.done, counters.failed, commands, owned))
+            self._show(JobProgress(counters.items, counters.done, counters.failed, len(self._partitions.commands)))
         return None if is_over else counters
+
+    def _has_share(self, state: JobState) -> bool:
+        """Return whether no more partitions are about to arrive, which could have earlier items."""
+        owned, group = len(self._partitions.owned), self._records.members(state)
+        if owned in (0, state.partitions) or monotonic() < self._assigned_at + SETTLE_S:
+            return owned == state.partitions
+        return len(group.members()) > 1 and len(group.owners()) == state.partitions
 
     def _share_work(self, me: str, counters: JobCounters) -> None:
         state = self._partitions.state
@@ -322,6 +342,7 @@ class JobMember:
                     stopped = True
                     self._partitions.stop_commands()
                 thread.join(0.1)
+        self._partitions.hurry()  # A task that has raised or was never printed is not done.
         share.leave()
 
 

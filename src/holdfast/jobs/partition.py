@@ -48,7 +48,7 @@ class OwnedPartition:
         self.blocks = 0
         # Whether the previous owner died.
         self.inherited = False
-        self._fresh: deque[JobItem] = deque()
+        self.fresh: deque[JobItem] = deque()
         self._retries: list[tuple[float, int, JobItem]] = []  # (time of the retry, tries so far, item)
         self._records = records
         self._owner = owner
@@ -79,7 +79,7 @@ class OwnedPartition:
     @property
     def idle(self) -> bool:
         """Whether nothing is running, queued, or left to load."""
-        return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
+        return not (self.fresh or self._retries or self.active) and self.load_at == NEVER_S
 
     @property
     def has_retries(self) -> bool:
@@ -92,7 +92,7 @@ class OwnedPartition:
 
     def needs_block(self, count: int) -> bool:
         """Return whether fewer than ``count`` items are queued, and another block may be loaded."""
-        return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
+        return not self.loading and len(self.fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
         """Remove up to ``count`` items or ``room`` bytes, and return them with the number of their earlier tries."""
@@ -100,12 +100,12 @@ class OwnedPartition:
             # A batch fails as a whole, so an item that has failed is retried alone.
             _, tries, item = heapq.heappop(self._retries)
             return [item], tries
-        if self.loading and len(self._fresh) < count:
+        if self.loading and len(self.fresh) < count:
             return [], 0
-        return take_batch(self._fresh, count, room), 0
+        return take_batch(self.fresh, count, room), 0
 
     def add(self, items: Sequence[JobItem]) -> None:
-        self._fresh.extend(items)
+        self.fresh.extend(items)
         if self._loaded < self.blocks:
             self.load_at = 0.0
 
@@ -217,28 +217,22 @@ class OwnedPartition:
 
     def _put(self, value: bytes, changes: Sequence[Change]) -> None:
         """Write to the cell, and retry until the lease ends if the engine does not answer."""
-        while True:
-            assert self._opened is not None, (
-                "bug: cannot record the outcomes of a job's items before load() was called for their partition"
-            )
+        assert self._cell is not None
+        assert self._opened is not None
+        is_stale = False
+        # Nothing is recorded once the lease is lost, since the item's output may not have been printed.
+        while not self.lost:
             try:
+                if is_stale:
+                    self._opened = self._cell.open(self.lease)
                 # If only the reply was lost, writing the same outcomes again does no harm.
                 self._opened.put(value, changes)
                 return
             except (Unavailable, OutcomeUnknown):
-                self._reopen()
-
-    def _reopen(self) -> None:
-        assert self._cell is not None
-        while not self.lost:
-            time.sleep(RESEND_S)
-            try:
-                self._opened = self._cell.open(self.lease)
-                return
-            except (Unavailable, OutcomeUnknown):
-                pass
+                is_stale = True
+                time.sleep(RESEND_S)
         job = self._records.job
         raise LeaseLost(
-            f"the lease on partition {self.partition} of job {job!r} expired while the server did not answer, "
-            "so this process can no longer record results for that partition"
+            f"the lease on partition {self.partition} of job {job!r} has ended, so this process can no longer "
+            "record results for that partition"
         )

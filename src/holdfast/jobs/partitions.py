@@ -6,7 +6,8 @@ Callbacks add and remove partitions while the threads ask for tasks. One mutex p
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from ..clock import monotonic
@@ -26,12 +27,23 @@ RELOAD_S = 1.0
 """The pause before a partition is loaded again, after a failed read or a loss of its data."""
 
 
+@dataclass
+class PrintTurn:
+    """An item's place in the order of printing, and what to do when it is reached."""
+
+    partition: OwnedPartition
+    is_over: bool = False
+    print: Callable[[], None] | None = None
+    record: Callable[[], None] | None = None
+
+
 class WorkerTask(NamedTuple):
     """Items to run the command on, after ``tries`` earlier attempts. No items means: load the next block."""
 
     partition: OwnedPartition
     items: Sequence[JobItem]
     tries: int
+    turn: PrintTurn | None = None
 
 
 class OwnedPartitions:
@@ -125,7 +137,7 @@ class OwnedPartitions:
     def next_task(self, count: int, room: int) -> WorkerTask | None:
         """Wait for a task of up to ``count`` items and ``room`` bytes, or return None on shutdown.
 
-        Call `task_done` after each task.
+        Call `task_done` after each task without a turn.
         """
         with self._changed:
             while not self.stopping:
@@ -179,6 +191,11 @@ class OwnedPartitions:
         with self._changed:
             for one in items:
                 part.retry(one, tries, monotonic() + delay_s)
+
+    def pause(self, seconds: float) -> None:
+        """Sleep, but not beyond a `stop`."""
+        with self._changed:
+            self._changed.wait_for(lambda: self.stopping, seconds)
 
     def stop(self) -> None:
         """Accept no more partitions, and hand out no more tasks."""

@@ -6,12 +6,12 @@ import contextlib
 import os
 import tempfile
 import threading
-from array import array
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import IO
 
-from .capturing import STDERR, STDOUT, CapturedOutput, CapturedStream, cannot_keep, copy, write
-from .items import JobItem
-from .job_input import JobInput
+from .capturing import STDERR, STDOUT, CapturedOutput, cannot_keep, copy, write
+from .partitions import PrintTurn
 
 MOST_LATE = 20
 """How many outputs stay open for background processes of finished commands. Beyond that, the oldest is ended."""
@@ -19,15 +19,18 @@ MOST_LATE = 20
 FILES_PER_WORKER, FILES = 12, 200
 """Upper estimates of the descriptors that a thread needs to start a command, and that the rest of the process needs."""
 
-CLEAR_LINE = b"\r\033[2K"
+Aside = Callable[[int], contextlib.AbstractContextManager[object]]
+"""Keeps the progress bar out of the way while output is written to a descriptor."""
 
 
 class OutputPrinter:
-    """Prints each command's output when it ends. ``has_bar`` says that a progress bar must be cleared first."""
+    """Prints each command's output when it ends, or with ``keeps_order`` when its turn comes."""
 
-    def __init__(self, has_bar: bool = False) -> None:
+    def __init__(self, aside: Aside | None = None, *, keeps_order: bool = False) -> None:
+        self.keeps_order = keeps_order
         self._lock = threading.Lock()
-        self._has_bar = has_bar
+        self._aside = aside
+        self._held: IO[bytes] | None = None
         self._late: list[CapturedOutput] = []
 
     @contextlib.contextmanager
@@ -41,24 +44,45 @@ class OutputPrinter:
                 if output not in self._late:
                     output.close()
 
-    def show(self, output: CapturedOutput, items: Sequence[JobItem], *, is_last: bool) -> None:
+    def show(self, output: CapturedOutput, *, counts: bool, turn: PrintTurn | None = None) -> None:
         """Print the output of a command that has ended; that of its remaining children follows later.
 
-        ``is_last`` is False if ``items`` will be retried. Raises `OSError` if the output cannot be written.
+        Unless the run ``counts``, its stdout goes to stderr. Raises `OSError` if the output cannot be written.
         """
         is_late = output.settle()
+        output.target = STDOUT if counts else STDERR
         with self._lock:
-            if self._has_bar:
-                os.write(STDERR, CLEAR_LINE)
-            output.stderr.print(STDERR)
-            self._show(output.stdout, items, is_last)
+            self._print(output.stderr.file, *output.stderr.unprinted(), STDERR)
+            if turn is not None and counts:
+                turn.print = self._hold(output.stdout.file, *output.stdout.unprinted())
+            else:
+                self._print(output.stdout.file, *output.stdout.unprinted(), output.target)
             if is_late:
                 self._late.append(output)
                 if len(self._late) > MOST_LATE:
                     self._end(self._late.pop(0))
 
-    def _show(self, stdout: CapturedStream, items: Sequence[JobItem], is_last: bool) -> None:
-        stdout.print(STDOUT)
+    def _hold(self, source: IO[bytes], start: int, end: int) -> Callable[[], None]:
+        """Copy an output to the temporary file, and return the function that prints it."""
+        try:
+            held = self._held = self._held or tempfile.TemporaryFile("a+b", buffering=0)  # noqa: SIM115
+            at = os.fstat(held.fileno()).st_size
+            copy(source, start, end, held.fileno())
+        except OSError as error:
+            raise cannot_keep(error) from error
+        return partial(self._print_held, held, at, at + end - start)
+
+    def _print_held(self, held: IO[bytes], start: int, end: int) -> None:
+        with self._lock:
+            self._print(held, start, end, STDOUT)
+
+    def _print(self, source: IO[bytes], start: int, end: int, target: int) -> None:
+        if self._aside is None:
+            copy(source, start, end, target)
+        elif start < end:
+            with self._aside(target):
+                if copy(source, start, end, target) != b"\n" and os.isatty(target):
+                    write(target, b"\n")  # or the bar would erase that line
 
     def _end(self, output: CapturedOutput) -> None:
         with contextlib.closing(output):
@@ -69,74 +93,8 @@ class OutputPrinter:
         with self._lock:
             while self._late:
                 self._end(self._late.pop(0))
-
-
-class OrderedPrinter(OutputPrinter):
-    """Prints outputs in input order, like ``parallel --keep-order``.
-
-    Each command must have exactly one item. Of several tries, only the last is printed. Outputs wait in a temporary
-    file, and `finish` prints those that are left.
-    """
-
-    def __init__(self, given: JobInput, has_bar: bool = False) -> None:
-        super().__init__(has_bar)
-        self._given = given
-        self._held = tempfile.TemporaryFile("a+b", buffering=0)  # noqa: SIM115 - it is open as long as this object lives
-        self._size = 0
-        # Where each output is in the file, by the item's position. A size of -1 means that it has not arrived.
-        self._starts, self._sizes = array("q"), array("q")
-        # (offset, size) of the outputs that are printed at the very end.
-        self._others: list[tuple[int, int]] = []
-        self._next = 0
-
-    def _show(self, stdout: CapturedStream, items: Sequence[JobItem], is_last: bool) -> None:
-        if is_last:
-            start = self._size
-            try:
-                stdout.print(self._held.fileno())
-            except OSError as error:
-                raise cannot_keep(error) from error
-            (item,) = items
-            self._place(start, stdout.printed, item.id)
-
-    def hold(self, output: bytes, id: str) -> None:
-        """Print ``output`` for the item ``id`` when its turn comes."""
-        with self._lock:
-            start = self._size
-            write(self._held.fileno(), output)
-            self._place(start, len(output), id)
-
-    def _place(self, start: int, size: int, id: str) -> None:
-        self._size += size
-        position = self._given.position(id)
-        missing = 0 if position is None else position + 1 - len(self._sizes)
-        if missing > 0:
-            self._starts.extend([0] * missing)
-            self._sizes.extend([-1] * missing)
-        if not self._given:
-            self._print(start, size)
-            return
-        if position is None or self._sizes[position] >= 0:
-            # The item is not in this process's input, or already has an output.
-            self._others.append((start, size))
-            return
-        self._starts[position], self._sizes[position] = start, size
-        while self._next < len(self._sizes) and self._sizes[self._next] >= 0:
-            self._print(self._starts[self._next], self._sizes[self._next])
-            self._next += 1
-
-    def _print(self, start: int, size: int) -> None:
-        if size > 0:
-            copy(self._held, start, start + size, STDOUT)
-
-    def finish(self) -> None:
-        with self._lock:
-            for position in range(self._next, len(self._sizes)):
-                self._print(self._starts[position], self._sizes[position])
-            for start, size in self._others:
-                self._print(start, size)
-            self._held.close()
-        super().finish()
+            if self._held is not None:
+                self._held.close()
 
 
 def allow_files(workers: int) -> None:

@@ -77,7 +77,7 @@ class StreamPublisher:
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
         """Yield the unpublished blocks. Asking for the next marks the last as published."""
-        while block := self._given.next_block(partition, state.partitions):
+        for block in blocks(self._given.unpublished_items(partition, state.partitions)):
             yield block
             self._given.mark_published(block)
             self._read[partition] = self._read.get(partition, 0) + 1

@@ -1,6 +1,4 @@
-"""Data classes for a process that works on a shared batch job: the process's settings, progress
-reports and final summary.
-"""
+"""A member's settings, progress and final summary."""
 
 from __future__ import annotations
 
@@ -49,24 +47,17 @@ class JobSettings:
 
 @dataclass(frozen=True)
 class JobProgress:
-    """The progress of a shared batch job at one moment.
-
-    ``items``, ``done`` and ``failed`` count the items of the whole job, across all processes. ``running`` is how many
-    commands this process is running, and ``partitions`` how many of the job's partitions it owns.
-    """
+    """The counts of the whole job's items, and how many commands this process is running."""
 
     items: int
     done: int
     failed: int
     running: int
-    partitions: int
 
 
 @dataclass
 class JobSummary:
-    """The final status and statistics of a batch job, as one participating process reports them when
-    it stops working on the job.
-    """
+    """The outcome of a job, as one member reports it."""
 
     job: str
     status: str

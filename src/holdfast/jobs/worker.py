@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from ..chance import chance
 from ..errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable
@@ -11,9 +13,10 @@ from ..messages import get_logger
 from ..numbers import count
 from .command import JobCommand
 from .earlier_failures import EarlierFailures, ItemAction
+from .in_order import OrderedPartitions
 from .items import JobItem
 from .partition import OwnedPartition
-from .partitions import RELOAD_S, OwnedPartitions, WorkerTask
+from .partitions import RELOAD_S, OwnedPartitions, PrintTurn, WorkerTask
 from .printing import OutputPrinter
 from .records import JobRecords
 from .report import JobSettings, JobSummary
@@ -66,15 +69,16 @@ class ItemRunner:
     def work(self) -> None:
         """Run one worker thread until this member stops."""
         while (task := self._partitions.next_task(self._command.batch, self._command.room)) is not None:
-            try:
-                if task.items:
-                    self._run(task)
-                else:
-                    self._load(task.partition)
-            finally:
+            if task.items:
+                self._run(task)
+            else:
+                self._load(task.partition)
+            if task.turn is not None and isinstance(self._partitions, OrderedPartitions):
+                self._partitions.end_turn(task.turn)
+            else:
                 self._partitions.task_done(task.partition)
-                if self._partitions.idle:
-                    self._wake()
+            if self._partitions.idle:
+                self._wake()
 
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
@@ -98,25 +102,43 @@ class ItemRunner:
         return stopped
 
     def _run(self, task: WorkerTask) -> None:
-        part, items, tries = task
+        part, items, tries, turn = task
         items = [one for one in items if self._is_wanted(part, one, tries)]
-        outcome = self._outcome(part, items, tries) if items else None
-        if outcome is None or outcome.stopped:
-            return
-        if outcome.code == 0:
-            self._record(part, items, tries + 1, outcome)
-            if outcome.note:
-                self._report_lost_output(items, outcome)
-        elif tries < self._settings.retry:
-            pause_s = min(RETRY_MAX_S, RETRY_MIN_S * 2**tries) * (0.5 + chance.random() / 2)
-            self._partitions.retry(part, items, tries + 1, pause_s)
-        else:
+        while items and (outcome := self._outcome(part, items, tries, turn)) is not None:
+            tries += not outcome.stopped
+            if outcome.stopped:  # Its lease may have been renewed after all.
+                pause_s = WAIT_S
+            elif outcome.code and tries <= self._settings.retry:
+                self._tell(f"{_failure(items, outcome)}; trying again")
+                pause_s = min(RETRY_MAX_S, RETRY_MIN_S * 2 ** min(tries - 1, 20)) * (0.5 + chance.random() / 2)
+            elif turn is not None and self._counts(outcome, tries):
+                turn.record = partial(self._settle, part, items, tries, outcome)
+                return
+            else:
+                self._settle(part, items, tries, outcome)
+                return
+            if turn is None:
+                self._partitions.retry(part, items, tries, pause_s)
+                return
+            self._partitions.pause(pause_s)  # The item keeps its turn.
+
+    def _counts(self, outcome: CommandOutcome, tries: int) -> bool:
+        """Return whether the outcome of try number ``tries`` is recorded, so that its items do not run again."""
+        is_dead = self._settings.keep_going and tries > self._settings.retry
+        return not outcome.stopped and (outcome.code == 0 or is_dead)
+
+    def _settle(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, outcome: CommandOutcome) -> None:
+        if outcome.code:
             for one in items:
-                self._fail(part, one, tries + 1, outcome)
+                self._fail(part, one, tries, outcome)
+            return
+        self._record(part, items, tries, outcome)
+        if outcome.note:
+            self._report_lost_output(items, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
         """Return whether to run ``item`` now. One that failed in an earlier run may be postponed or listed as dead."""
-        action = self.earlier.action(item)
+        action = ItemAction.RUN if item.position < math.inf else self.earlier.action(item)
         if action is ItemAction.WAIT:
             self._partitions.retry(part, [item], tries, WAIT_S)
         elif action is ItemAction.LEAVE_OUT:
@@ -124,7 +146,9 @@ class ItemRunner:
             self._list_as_dead(part, item, 0, CommandOutcome(self.earlier.code(item), note=LEFT_OUT))
         return action is ItemAction.RUN
 
-    def _outcome(self, part: OwnedPartition, items: Sequence[JobItem], tries: int) -> CommandOutcome | None:
+    def _outcome(
+        self, part: OwnedPartition, items: Sequence[JobItem], tries: int, turn: PrintTurn | None
+    ) -> CommandOutcome | None:
         """Run the command once and print its output. Return None instead if the member or the partition is closing."""
         command = RunningCommand(self._command)
         self._partitions.commands[command] = part
@@ -138,8 +162,7 @@ class ItemRunner:
                 return command.run(lines, environment)
             with self._printer.capturing() as output:
                 outcome = command.run(lines, environment, output.stdout.entry, output.stderr.entry)
-                is_last = not outcome.stopped and (outcome.code == 0 or tries >= self._settings.retry)
-                self._printer.show(output, items, is_last=is_last)
+                self._printer.show(output, counts=self._counts(outcome, tries + 1) and not part.lost, turn=turn)
                 return outcome
         finally:
             del self._partitions.commands[command]
@@ -176,8 +199,7 @@ class ItemRunner:
             self._partitions.discard(part)
 
     def _fail(self, part: OwnedPartition, item: JobItem, tries: int, outcome: CommandOutcome) -> None:
-        why = f"{item.text!r} failed with exit code {outcome.code} after {count(tries, 'try', 'tries')}"
-        why += f": {outcome.note}" if outcome.note else ""
+        why = _failure([item], outcome, f" after {count(tries, 'try', 'tries')}")
         self._tell(why)
         if self._settings.keep_going:
             self._list_as_dead(part, item, tries, outcome)
@@ -202,3 +224,9 @@ class ItemRunner:
             self._summary.status = "failed"
         self._partitions.stop()
         self._wake()
+
+
+def _failure(items: Sequence[JobItem], outcome: CommandOutcome, when: str = "") -> str:
+    batch = f"a batch of {len(items)} items that begins with " if len(items) > 1 else ""
+    note = f": {outcome.note}" if outcome.note else ""
+    return f"{batch}{items[0].text!r} failed with exit code {outcome.code}{when}{note}"
