@@ -194,3 +194,8 @@ def test_credentials_that_come_late_or_replace_expired_ones_are_found(
     provide("new")
     assert store.read("key", 30) is None
     assert b"Credential=new/" in server.requests[-1].headers["Authorization"]
+    server.replies = [refusal("dynamodb", 400, "ExpiredTokenException")]
+    file.unlink()
+    for says in ("ExpiredToken", "Unable to locate credentials"):
+        with pytest.raises(Unavailable, match=says):
+            store.read("key", 30)

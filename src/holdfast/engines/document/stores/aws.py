@@ -100,6 +100,7 @@ class AwsClients:
         self._is_own = is_own
         self._clients: dict[int, Any] = {}
         self._paused_until = 0.0
+        self._has_worked = False
         self._mutex = threading.RLock()  # boto3's sessions, unlike its clients, are not thread-safe
         has_tls = not where.startswith("http://")
         self.access = ServerAccess((urlsplit(where).hostname or where,), True, has_tls, has_tls)
@@ -132,6 +133,7 @@ class AwsClients:
                 raise (RefusalError(code, _reply_in(error)) if code in expected else failure) from error
             if not self._is_own(reply):
                 raise self._outage(reply, writes)
+            self._has_worked = True
             return reply
 
     def get(self, timeout_s: float) -> Any:
@@ -207,7 +209,7 @@ class AwsClients:
             return Misuse(
                 f"{text}; AWS refused the request, so check the credentials and permissions: holdfast needs {rights}"
             )
-        if reply:
+        if reply or (self._has_worked and isinstance(error, boto.NoCredentialsError)):  # they are being replaced
             return Unavailable(text)
         return Misuse(
             f"{text}: check that boto3 has a valid region and credentials. They come from the URL's options, the "

@@ -1,7 +1,6 @@
-"""Stores holdfast's locks and values in one MongoDB collection. A change stream wakes waiting clients.
+"""One MongoDB collection as a store of documents.
 
-A write counts only once a majority of the replica set has it on disk, so a failover cannot undo it.
-Reads see only such writes.
+Writes and reads go by what a majority of the replica set has on disk, so that a failover undoes nothing.
 """
 
 from __future__ import annotations
@@ -80,9 +79,7 @@ class MongoStore(DocumentStore):
         self._mutex = threading.RLock()
         self._is_closed = False
         self._inherited: list[Any] = []
-        """The MongoDB clients that this process inherited in a fork. They must not be garbage-collected, because that
-        would close the parent's connections.
-        """
+        """The clients from before a fork. Collecting them would close the parent's connections."""
 
     @property
     def where(self) -> str:
@@ -101,7 +98,6 @@ class MongoStore(DocumentStore):
         new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
         fields: dict[str, Any] = {"version": new, "text": {"$literal": text}}
         if (kept_s := keep_s(key, text)) is not None:
-            # $$NOW is the time on the MongoDB server's clock.
             fields["expires"] = {"$add": ["$$NOW", round(1000 * kept_s)]}
         same = {"_id": key, "version": {"$exists": False} if version is None else version}
         with self._call(timeout_s, writes=True) as documents:
@@ -109,7 +105,7 @@ class MongoStore(DocumentStore):
                 self._clean_up(documents)
             try:
                 done = documents.update_one(same, [{"$set": fields}], upsert=version is None)
-            except DuplicateKeyError:  # The upsert was meant to create the document, but it already exists.
+            except DuplicateKeyError:
                 return None
         return new if done.matched_count or done.upserted_id is not None else None
 
@@ -176,15 +172,13 @@ class MongoStore(DocumentStore):
             self._is_closed = True
 
     def abandon(self) -> None:
-        # Only a MongoClient that holdfast created from a URL is replaced after a fork. One that the user passed in
-        # stays in use in the child process, which PyMongo allows, with a warning.
+        # The user's own client stays in use in the child, which PyMongo allows with a warning.
         if self._url and self._client is not None:
             self._inherited.append(self._client)
             self._client = None
 
 
 def _text(error: PyMongoError) -> str:
-    """Return a short form of a PyMongo error's message."""
     message = str(error)
     for rest in (", Timeout:", ", full error:", " (configured timeouts:"):
         message = message.partition(rest)[0]
@@ -224,7 +218,7 @@ def _parse(url: str, database: str, collection: str) -> tuple[str, str, str, str
     if not parts.server:
         raise Misuse("this mongodb:// URL names no host: write mongodb://host/database")
     if url.startswith("mongodb://"):
-        # A mongodb+srv:// URL is not validated here, because parsing it would need the network.
+        # Parsing a mongodb+srv:// URL would need the network.
         try:
             parse_uri(url, warn=False)
         except (PyMongoError, ValueError) as error:
@@ -238,10 +232,7 @@ def _parse(url: str, database: str, collection: str) -> tuple[str, str, str, str
 
 
 def _access(url: str, where: str) -> ServerAccess:
-    """Return the security settings of a MongoDB URL: whether it has a login, uses TLS, and verifies certificates.
-
-    ``where`` has the servers' addresses, separated by commas.
-    """
+    """Return what a URL says about login and TLS. ``where`` has its servers, separated by commas."""
     address, _, query = url.lower().partition("?")
     has_tls = address.startswith("mongodb+srv://") or "tls=true" in query or "ssl=true" in query
     is_checked = not any(option in query for option in ("tlsinsecure=true", "tlsallowinvalid"))

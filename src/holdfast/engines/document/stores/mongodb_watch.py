@@ -1,8 +1,6 @@
-"""Reports changes to documents in a MongoDB collection, using one change stream per client.
+"""Reports changes to documents in MongoDB, by one change stream for each client, or else by polling.
 
-The server filters the stream by a fixed list of documents. So the stream must be restarted to watch one more document.
-
-Where there is no stream, as on a standalone server, the documents are polled.
+The server filters the stream by a fixed list of keys, so it must be restarted to watch one more.
 """
 
 from __future__ import annotations
@@ -124,7 +122,7 @@ class MongoWatch(DocumentWatch):
             self._cursor_id = stream.cursor_id
             try:
                 while stream.alive and self._followed and self._followed <= keys and not self._is_closed:
-                    if "documentKey" in (change := stream.try_next() or {}):
+                    if (change := stream.try_next()) and "documentKey" in change:
                         self._report(change["documentKey"]["_id"], _document(change))
             finally:
                 self._cursor_id = 0

@@ -1,7 +1,6 @@
-"""Stores holdfast's locks and values in S3 or an S3-compatible service, as one JSON document per object.
+"""S3, or a compatible service, as a store of documents: one object for each.
 
-Many such services support conditional writes (If-Match), but not conditional deletes. So a document is deleted by
-overwriting it with an empty object. Reads treat an empty object as a missing document.
+Many such services have conditional writes but no conditional deletions, so a deleted document is an empty object.
 """
 
 from __future__ import annotations
