@@ -9,6 +9,8 @@ from unittest import mock
 
 import pytest
 
+from holdfast.doctor.document import judge
+from holdfast.engines.common.facts import EngineFacts, NodeFacts
 from holdfast.engines.document.stores.consul import ConsulStore
 from holdfast.engines.document.stores.http_client import HttpReply
 from holdfast.errors import OutcomeUnknown, Unavailable
@@ -72,3 +74,12 @@ def test_a_query_that_does_not_block_is_repeated_after_a_pause() -> None:
     with mock.patch("holdfast.engines.document.stores.consul.time") as time:
         assert store.wait("key", None, 3600) == ("a", 7)
     assert time.sleep.call_count == 2
+
+
+@pytest.mark.parametrize(
+    ("query", "names", "findings"), [("", ["b", "a"], 1), ("", ["a"], 0), ("?dc=a", ["a", "b"], 0)]
+)
+def test_the_doctor_asks_for_a_datacenter_if_there_are_several(query: str, names: list[str], findings: int) -> None:
+    says = {"has_clock": "no", **store_with(reply(200, names), query=query).settings(30)}
+    found = judge(EngineFacts("consul", [NodeFacts("agent", says, {}, None, [])]))
+    assert sum("?dc=NAME" in str(one) for one in found) == findings
