@@ -28,6 +28,10 @@ SAME = {
     "colons": "host:port:weight:zone\na:6379:2:eu-1\nb:6379:1.5:eu-2\n",
     "tables with headers in two spellings": "name,zone,weight\na:6379,eu-1,2\nName,Zone,Weight\nb:6379,eu-2,1.5",
     "lines below a title": "Our caches\nAs of May\n\na:6379 2 zone=eu-1\nb:6379 1.5 zone=eu-2\n",
+    "remarks": 'name,Notes,weight,zone,owner\na:6379,"Total, or 1.500",2,eu-1,\nb:6379,,1.5,eu-2,ops\n',
+    "remarks in yaml": "a:6379: {weight: 2, zone: eu-1, comment: old}\nb:6379: {weight: 1.5, zone: eu-2}\n",
+    "remarks in json": '[{"name": "a:6379", "weight": 2, "zone": "eu-1", "description": "old"}, '
+    '{"name": "b:6379", "weight": 1.5, "zone": "eu-2"}]',
     "markdown": "| name | weight | zone |\n|---|---:|---|\n| a:6379 | 2 | eu-1 |\n| b:6379 | 1.5 | eu-2 |\n",
     "columns between spaces": "NAME    WEIGHT  ZONE\na:6379  2       eu-1\nb:6379  1.5     eu-2\n",
     "json objects": '[{"name": "a:6379", "weight": 2, "zone": "eu-1"}, '
@@ -123,6 +127,38 @@ def test_a_first_name_that_is_like_the_others_or_an_ordinary_word_is_a_node(text
     assert sorted(load(file).nodes) == sorted(text.split())
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Zeus\n\nHera\n\nApollo\n\nAres",
+        "Zeus\nHera\n\nApollo\nAres",
+        "alpha\nbeta\n\nGamma",
+        "sum\nproduct",
+        "total-1=2\ntotal-2=3\nsummer=5",
+        "cache-1=1\ncache-2=1\nbackup=2",
+        "Zeus=1\nHera=1\nApollo=2",
+        "a\nA",
+    ],
+)
+def test_names_that_only_resemble_titles_and_sums_are_nodes(text: str, file: Path) -> None:
+    file.write_text(text)
+    assert list(describe(file).nodes) == [word.partition("=")[0] for word in text.split()]
+
+
+def test_accents_from_macos_give_the_same_nodes(file: Path) -> None:
+    file.write_text("name,zone,url\nzu\u0308rich,su\u0308d,redis://a\nbern,s\xfcd,redis://b\n", encoding="utf-8")
+    found = describe(file)
+    assert found.nodes == {"z\xfcrich": Node(1, "s\xfcd"), "bern": Node(1, "s\xfcd")}
+    assert found.urls.keys() == found.nodes.keys()
+
+
+def test_a_zone_has_one_spelling_in_all_files(file: Path) -> None:
+    file.write_text("a zone=north")
+    (other := file.with_name("other")).write_text("b zone=North")
+    with pytest.raises(Misuse, match="other: 'north' and 'North' would be two zones"):
+        load([file, other])
+
+
 def test_a_single_line_may_list_names(file: Path) -> None:
     file.write_text("a:6379, b:6379,\n")
     assert list(load(file).nodes) == ["a:6379", "b:6379"]
@@ -216,6 +252,20 @@ def test_a_single_line_may_have_the_weight_of_its_node(file: Path) -> None:
         ("cache-1,2", "{}:1:1: each line must be one node"),
         ("name,weight\na,\nb,2", "{}:2:1: the node 'a' has no weight, but others have one"),
         ("name,weight\na,1\nb,2\nTotal,3", "{}:4:1: this row looks like the sum of the others"),
+        ("name,weight\na,1\nb,2\nSubtotal:,3", "{}:4:1: this row looks like the sum of the others"),
+        ("name,weight\na,1\nnorth Total,1", "{}:3:1: this row looks like the sum of the others"),
+        ("a=2\nb=3\nTotal=5", "{}:3:1: the name 'Total' looks like the sum of the others"),
+        ("a: 2\ntotal: 2", "{}:2:1: the name 'total' looks like the sum of the others"),
+        ("a=2\nb=3\nAll=5", "{}:3:1: 'All' has the sum of the other weights"),
+        ("Production\nalpha\nbeta", "{}:1:1: the first entry, 'Production', looks like a heading"),
+        ("Production\n\nAlpha\nBeta\nGamma", "{}:1:1: the first entry, 'Production', looks like a heading"),
+        ("alpha\nbeta\n\nStaging\ngamma", "{}:4:1: 'Staging' looks like a heading"),
+        ("name,zone\na,north\nb,North", "{}:3:3: 'north' and 'North' would be two zones"),
+        ("[nodes]\na.zone = 'eu-1'\nb.zone = 'eu_1'", "{}:3:11: 'eu-1' and 'eu_1' would be two zones"),
+        ("db-1\nDB-1", "{}:2:1: 'db-1' and 'DB-1' would be two nodes"),
+        ("name,status\na,down", "{}:1:6: the column 'status' is unknown"),
+        ("notes,name\n#3 in the rack,a\n,b", "{}:2:1: cannot tell whether this row is a comment"),
+        ("a,1,\nname,weight,notes\nb,2,", "{}:1:1: this row is above the header of the table"),
         ("name,weight\na,1\n(1 row)", "{}:3:1: this row has 1 cells, but the header has 2"),
         ('name,weight\n"a,1\nb,2', "{}:2:1: this row is not valid CSV"),
         ('{"a": 1, "a": 2}', "{}:1:11: 'a' is given twice"),

@@ -10,28 +10,22 @@ from typing import Any, cast
 from ...errors import shown
 from ..registry import ALGORITHMS
 from .described import NAME_FIELDS, DescribedNodes, NodeList
-from .records import FIELDS, add_record, field_name
+from .records import FIELDS, REMARKS, add_record, field_name
 from .short_forms import NUMBER, split_weight
 from .text import NamedText, Position
 
 USUAL_PORTS = {"2181", "2379", "3306", "5432", "6379", "6380", "8080", "11211", "26379", "27017"}
-"""Well-known port numbers. In an entry such as ``10.0.0.7: 6379``, the number would normally be the server's weight.
-These numbers are rejected there, because the user probably meant a port.
-"""
+"""Numbers that are refused as weights in ``10.0.0.7: 6379``, because a port was probably meant."""
 
 _MORE_THAN_A_NAME = re.compile(rf"\s(?:{NUMBER.pattern}$|(?:weight|zone)=)")
 
 
 def read_data(text: NamedText, data: object, *, exact: bool = False) -> DescribedNodes:
-    """Return the nodes (servers) that a configuration file lists. ``text`` is the file's text, and ``data`` is its
-    content as parsed from TOML, JSON or YAML.
-    """
-    # If `exact` is true, node names are taken as written, and may contain any characters.
+    """Return the nodes in ``data``, which was parsed from ``text``. ``exact`` is as for `NodeList`."""
     nodes = NodeList(text, exact=exact)
     fields = as_map(data)
     if fields is not None:
         if "nodes" in fields:
-            # All keys other than "nodes" are options, such as "algorithm" and "hash".
             options = {option: value for option, value in fields.items() if option != "nodes"}
             start = text.find_key("nodes")
             _add_all(nodes, fields["nodes"], start)
@@ -39,8 +33,7 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
             for option, value in options.items():
                 _check_option(text, options.get("algorithm", "ring"), option, value)
             return described
-        # A config file without a "nodes" section may list its servers at the top level, as in {"a": 2, "b": 1}. With
-        # `exact`, the section is required.
+        # The nodes may stand at the top level, as in {"a": 2, "b": 1}, but not in TOML.
         is_map = _is_map_of_nodes(fields)
         if exact or not is_map:
             hint = ": put the node names under the TOML heading [nodes]" if is_map else _hint(fields)
@@ -53,14 +46,12 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
 
 
 def as_map(data: object) -> dict[str, Any] | None:
-    """Return parsed data if it is a dictionary, else None."""
     return cast(dict[str, Any], data) if isinstance(data, dict) else None
 
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
     if "points" in fields or [*fields.values()] == [None]:
-        # These dict keys only look like server names. "points" is a setting of the hash ring. A single key with no
-        # value is an empty section of the file, such as "servers:" in YAML.
+        # "points" is an option of the ring, and a single key without a value is an empty section, as in "servers:".
         return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True
@@ -68,7 +59,7 @@ def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
         value is None
         or isinstance(value, int | float)
         or (isinstance(value, str) and NUMBER.fullmatch(value))
-        or (isinstance(value, dict) and all(field_name(field) in FIELDS for field in cast(dict[str, Any], value)))
+        or (isinstance(value, dict) and {*map(field_name, cast(dict[str, Any], value))} <= {*FIELDS, *REMARKS})
         for value in fields.values()
     )
 
@@ -106,15 +97,10 @@ def _add_all(nodes: NodeList, written: object, start: int | None) -> None:
                     name, weight = split_weight(item)
                     if _MORE_THAN_A_NAME.search(name):
                         hint = 'write it as in {"name": "a", "weight": 2}'
-                        text.wrong(
-                            at,
-                            (
-                                f"cannot tell whether {shown(name)} is just a name, or includes a weight or a zone: "
-                                f"{hint}"
-                            ),
-                        )
+                        what = f"{shown(name)} is just a name, or includes a weight or a zone"
+                        text.wrong(at, f"cannot tell whether {what}: {hint}")
                 nodes.add(name, at, 1.0 if weight is None else weight)
-        nodes.refuse_heading(partial(text.find, str(next(iter(nodes.nodes), "")), start))
+        nodes.refuse_heading(start)
     elif isinstance(written, dict):
         for name, value in cast(dict[str, Any], written).items():
             _add_named(nodes, name, value, partial(text.find_key, name, start))
@@ -143,7 +129,9 @@ def _add_named(nodes: NodeList, name: str, value: Any, at: Callable[[], int | No
         return
     fields = cast(dict[str, Any], value)
     for field in fields:
-        if field not in ("weight", "zone", "url"):
+        if field not in ("weight", "zone", "url") and (
+            field_name(field) not in REMARKS or as_map(fields[field]) is not None
+        ):
             hint = f' (quote a name with dots: "{name}.{field}")' if isinstance(fields[field], dict) else ""
             text.wrong(
                 partial(text.find_key, field, at),
@@ -152,10 +140,8 @@ def _add_named(nodes: NodeList, name: str, value: Any, at: Callable[[], int | No
     places = {field: partial(text.find_key, field, at) for field in fields}
     nodes.add(
         name, at, fields.get("weight", 1.0), fields.get("zone"),
-        weight_at=places.get("weight"), zone_at=places.get("zone"),
+        weight_at=places.get("weight"), zone_at=places.get("zone"), url=fields.get("url"),
     )  # fmt: skip
-    if isinstance(fields.get("url"), str):
-        nodes.urls[name] = fields["url"]
 
 
 def _check_option(text: NamedText, algorithm: object, option: str, value: object) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 import unicodedata
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from ...errors import Misuse, shown
@@ -17,16 +18,14 @@ MAX_NODES = 1 << 18
 """The most nodes in a nodes file."""
 
 NAME_FIELDS = ("name", "node", "host", "hostname", "server", "address", "url")
-"""The CSV columns or JSON fields from which a node's name can be taken, in order of preference."""
+"""The fields that can name a node, in order of preference."""
 
 HEADINGS = {
     f"{word}{end}"
     for word in (*NAME_FIELDS, "endpoint", "instance", "ip", "machine", "port", "weight", "zone")
     for end in ("", "s")
 }
-"""Common column titles. If a list of server names begins with one of these words, the word is probably a
-heading rather than a server.
-"""
+"""A list of names that begins with one of these words probably has a heading."""
 
 CELL_ERRORS = {"#n/a", "#nv", "#ref!", "#name?", "#value!", "#div/0!", "#null!", "#num!"}
 """The error values of spreadsheet formulas, in lower case."""
@@ -34,11 +33,20 @@ CELL_ERRORS = {"#n/a", "#nv", "#ref!", "#name?", "#value!", "#div/0!", "#null!",
 MISSING = {"-", "n/a", "na", "nan", "<none>", "none", "null", "undefined", *CELL_ERRORS}
 """Texts that programs write where a value is missing."""
 
+TOTAL = re.compile(
+    r"(?i)(?:(?:.* |sub-?|grand|sous-|zwischen|gesamt)?(?:total[es]?|sum(?:me|a)?|somme|gesamt|ergebnis)(?: .*)?"
+    r"|итого|всего|[合总小][计計]):?"
+)
+"""The label of a row of sums."""
+
+_LITERALLY = "anyway, list the nodes in a TOML file, where names are taken literally"
+
 _RANGE = re.compile(r"[\w.-](?:\[[\d\w]+[-:,\]]|\[\d+$|\{\w+(?:,|\.\.))")
 _VARIABLE = re.compile(r"\$[\w({]|\{\{|^%\w+%")
 
 _RULE = re.compile(r"[-_.*~+]{2,}")
-_LETTERS = re.compile(r"[^\W\d]+")
+_WORD = re.compile(r"[^\W\d]++(?:-[^\W\d]++)*+")
+_BEGINS_PARAGRAPH = re.compile(r"\n[ \t]*+\n[ \t]*+(\S++)(?=\s++\S)")
 _ADDRESS = re.compile(r"[\d.:/]")
 
 _JOINERS = str.maketrans("", "", "\u200c\u200d")
@@ -46,21 +54,15 @@ _JOINERS = str.maketrans("", "", "\u200c\u200d")
 
 
 class DescribedNodes(NamedTuple):
-    """A parsed configuration file for consistent hashing: the servers that it lists, and options
-    such as the hashing algorithm.
-    """
+    """The nodes of a file, its options such as the algorithm, and the URLs of the nodes that have a name and a URL."""
 
     nodes: dict[str, Node]
     options: dict[str, Any]
-    # The URL of each server, by name. It covers only servers that were configured with both a name and a URL.
     urls: dict[str, str]
 
 
 class NodeList:
-    """The nodes (servers) read so far from a nodes file. Each one is validated as it is added."""
-
-    # If `exact` is true, node names may contain any characters. This is for formats such as TOML,
-    # in which names are quoted.
+    """The nodes read so far. With ``exact``, as for TOML, names are taken as written."""
 
     def __init__(self, text: NamedText, *, exact: bool = False) -> None:
         self.text = text
@@ -79,11 +81,9 @@ class NodeList:
         *,
         weight_at: Position = None,
         zone_at: Position = None,
+        url: object = None,
     ) -> None:
-        """Validate a server (node) that was read from a file, and add it to this list with its ``weight`` and ``zone``.
-
-        ``at`` is the position of its name in the file, for error messages.
-        """
+        """Check a node and add it. ``at`` is the position of its name. A ``weight`` of None was left blank."""
         text = self.text
         if not isinstance(name, str):
             text.wrong(at, f"a node's name must be text, not {shown(name)}")
@@ -91,25 +91,24 @@ class NodeList:
             check_name(name, "node name")
         except Misuse as wrong:
             text.wrong(at, str(wrong))
-        if not self.exact and (doubt := _doubt(name)):
-            text.wrong(
-                at,
-                (
-                    f"the name {shown(name)} {doubt}; to use this name anyway, list the nodes in a TOML file, where "
-                    "names are taken literally"
-                ),
-            )
+        name = self._composed(name)
+        if not self.exact and (doubt := _doubt(name, weight)):
+            text.wrong(at, f"the name {shown(name)} {doubt}; to use this name {_LITERALLY}")
         if name in self.nodes:
             text.wrong(at, f"the node {name!r} is given twice; to send it more keys, list it once with a higher weight")
         if len(self.nodes) == MAX_NODES:
             text.wrong(at, f"a nodes file has {MAX_NODES:,} nodes at most, and this one has more")
         if weight is None:
-            # A file must not give weights to some servers and leave others blank. Remember this blank
-            # weight, to check that at the end.
             self._blank.append((name, at))
         self._weighted |= weight is not None
         number = 1.0 if weight is None else self._number(name, weight, at if weight_at is None else weight_at)
         self.nodes[name] = Node(number, self._zone(zone, at if zone_at is None else zone_at))
+        if isinstance(url, str):
+            self.urls[name] = url
+
+    def _composed(self, name: str) -> str:
+        """Join the accents that macOS saves apart from their letters, so that a name is the same on every system."""
+        return name if self.exact or "://" in name else unicodedata.normalize("NFC", name)
 
     def _number(self, name: str, weight: object, at: Position) -> float:
         text = self.text
@@ -128,78 +127,87 @@ class NodeList:
     def _zone(self, zone: object, at: Position) -> str | None:
         if zone is None:
             return None
-        if not self.exact and isinstance(zone, str) and zone.casefold() in MISSING:
-            self.text.wrong(
-                at,
-                (
-                    f"the zone {zone!r} looks like a placeholder for a missing value: leave the zone out, or give it "
-                    "another name"
-                ),
-            )
-        if not self.exact and isinstance(zone, str) and (odd := _odd_characters(zone)):
-            self.text.wrong(
-                at,
-                (
-                    f"the zone {shown(zone)} {odd}; to use this zone anyway, list the nodes in a TOML file, where "
-                    "names are taken literally"
-                ),
-            )
+        if not self.exact and isinstance(zone, str):
+            zone = self._composed(zone)
+            if zone.casefold() in MISSING:
+                hint = "leave the zone out, or give it another name"
+                self.text.wrong(at, f"the zone {zone!r} looks like a placeholder for a missing value: {hint}")
+            if odd := _odd_characters(zone):
+                self.text.wrong(at, f"the zone {shown(zone)} {odd}; to use this zone {_LITERALLY}")
         try:
             return check_name(zone, "zone")
         except Misuse as wrong:
             self.text.wrong(at, str(wrong))
 
-    def refuse_heading(self, at: Position) -> None:
-        """Raise `Misuse` if a user's list of server names seems to start with a column heading, which
-        would be mistaken for a server.
-
-        ``at`` is the position of the first entry in the file, for the error message.
-        """
-        first, *others = self.nodes or [""]
-        if not self.exact and others and self.nodes[first] == Node() and _is_heading(first, others):
+    def refuse_heading(self, start: int | None = 0) -> None:
+        """Raise `Misuse` if a heading or a title would become a node. The list begins at the offset ``start``."""
+        if not self.exact and (heading := _heading(self.nodes, self.text.text)):
+            what = f"the first entry, {heading!r}," if heading == next(iter(self.nodes)) else repr(heading)
             hint = (
-                f"remove that entry; if {first} really is a node, use a format that makes this clear: TOML, "
+                f"remove that entry; if {heading} really is a node, use a format that makes this clear: TOML, "
                 "or a table with the header row name,weight"
             )
-            self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
+            self.text.wrong(self.text.find(heading, start), f"{what} looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Return the servers collected from a nodes file, bundled with the file's settings, ``options``.
-
-        Raise `Misuse` if only some servers have a weight. Also raise it if there are no servers,
-        citing the file position ``at``.
-        """
+        """Check the list as a whole, which begins at ``at``, and return it with the file's ``options``."""
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")
         if self._blank and self._weighted:
             name, at = self._blank[0]
             self.text.wrong(at, f"the node {name!r} has no weight, but others have one: write a number")
+        *others, last = self.nodes
+        is_sum = len(others) > 1 and math.isclose(
+            sum(self.nodes[one].weight for one in others), self.nodes[last].weight
+        )
+        if is_sum and not self.exact and _is_title(last) and not any(map(_is_title, others)):
+            self.text.wrong(self.text.find(last), f"{last!r} has the sum of the other weights; to use it {_LITERALLY}")
+        for spelling, what in two_spellings(self.nodes, of_hosts=not self.exact):
+            self.text.wrong(self.text.find(spelling), what)
         return DescribedNodes(self.nodes, options or {}, self.urls)
 
 
+def two_spellings(nodes: Mapping[str, Node], *, of_hosts: bool = False) -> Iterator[tuple[str, str]]:
+    """Yield each zone that is another one spelled differently, with a message. So for host names, with ``of_hosts``."""
+    zones = {node.zone: re.sub("[_ ]", "-", node.zone) for node in nodes.values() if node.zone}
+    hosts = {name: name for name in nodes if of_hosts and _ADDRESS.search(name) and "/" not in name}
+    for kind, names in (("zones", zones), ("nodes", hosts)):
+        seen: dict[str, str] = {}
+        for name, plain in names.items():
+            if (first := seen.setdefault(unicodedata.normalize("NFC", plain).casefold(), name)) != name:
+                yield name, f"{first!r} and {name!r} would be two {kind}: use one spelling, or names that differ more"
+
+
 def describe_template(name: str) -> str:
-    """Return an error text if a server name is an unexpanded template, such as ``cache-[1-3]`` or ``$HOST``.
-    Otherwise return an empty string.
-    """
+    """Return a message if a name is an unexpanded template, such as ``cache-[1-3]`` or ``$HOST``, else ""."""
     if _RANGE.search(name):
         return "looks like a pattern for several node names: write out each name"
     return "contains an unexpanded shell or template variable" if _VARIABLE.search(name) else ""
 
 
-def _is_heading(first: str, others: list[str]) -> bool:
-    """Return whether a list of node names begins with a heading. ``first`` is the list's first line,
-    and ``others`` are the rest.
+def _is_title(name: str) -> bool:
+    return _WORD.fullmatch(name) is not None and (not name[0].islower() or name.rpartition("_")[2] in HEADINGS)
 
-    Common column titles, such as "hostname", always count as headings. A word such as "Production" counts only if all
-    other lines look like host names, such as "db-1".
+
+def _heading(nodes: Mapping[str, Node], text: str) -> str | None:
+    """Return the entry that is a heading: a usual one at the top, or a word such as "Production" that begins a
+    paragraph, while the nodes are written in another way or an empty line sets it apart.
     """
-    if first.casefold() in HEADINGS:
-        return True
-    is_title = first[0].isupper() or first.rpartition("_")[2] in HEADINGS
-    return is_title and _LETTERS.fullmatch(first) is not None and all(map(_ADDRESS.search, others))
+    first, *others = nodes or [""]
+    starts = {first, *_BEGINS_PARAGRAPH.findall(text)}
+    titles = [name for name in nodes if name in starts and nodes[name] == Node() and _is_title(name)]
+    if others and nodes[first] == Node():
+        is_apart = len(others) > 1 and starts == {first, others[0]}
+        if first.casefold() in HEADINGS or (is_apart and first in titles):
+            return first
+    rest = nodes.keys() - titles
+    is_unlike = all(name[0].islower() or _ADDRESS.search(name) for name in rest) and not any(map(_is_title, rest))
+    return titles[0] if titles and rest and is_unlike else None
 
 
-def _doubt(name: str) -> str:
+def _doubt(name: str, weight: object) -> str:
+    if TOTAL.fullmatch(name) and (weight != 1 or not name.islower()):
+        return "looks like the sum of the others, not like a node: remove it"
     if name.casefold() in MISSING:
         return "looks like a placeholder for a missing value"
     if odd := _odd_characters(name):
@@ -220,10 +228,4 @@ def _odd_characters(name: str) -> str:
     if not visible.isprintable():
         odd = next(char for char in visible if not char.isprintable())
         return f"has {invisible(odd)}"
-    if name != name.strip():
-        return "begins or ends with a space"
-    if name != unicodedata.normalize("NFC", name):
-        return (
-            "stores its accents as separate characters, as macOS does, so it differs from the same name typed normally"
-        )
-    return ""
+    return "begins or ends with a space" if name != name.strip() else ""

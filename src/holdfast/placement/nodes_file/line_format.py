@@ -1,6 +1,4 @@
-"""Parses plain-text lists of nodes (servers): either one name per line with an optional weight and zone,
-or a list such as ``a,b,c``.
-"""
+"""Reads a node on each line, with an optional weight and zone, and lists such as ``a,b,c``."""
 
 from __future__ import annotations
 
@@ -16,24 +14,17 @@ _WORD = re.compile(r"\S+")
 _PART = re.compile(r"[^,\s]+")
 _OPTION = re.compile(r"(weight|zone)=")
 _WITH_OPTIONS = re.compile(r"[^,\s]+(,(weight|zone)=[^,\s]*)+")
-"""Matches a node name followed by comma-separated options, such as ``a,weight=2,zone=east``.
-``holdfast store --node`` uses the same syntax.
-"""
+"""Matches ``a,weight=2,zone=east``, as for ``holdfast store --node``."""
 
 _TITLE = re.compile(r"\s*+(?:[^\W\da-z_][^\W\d]*+ [^\W\d][^\n=]*+\n)++[ \t]*+\n")
-"""Matches a title at the top of a list of servers, such as ``Our caches``, so that it can be skipped.
-
-Each line of a title starts with a capital letter and has several words. An empty line must follow the title.
-"""
+"""A title such as ``Our caches``: capitalized lines of several words, and then an empty line."""
 
 _OTHER_FORMAT = re.compile(r"""[<>|;`“”„‘’]|^[{}]|^//|^["']|["':]$|^\[(?!\w*:[\w:.%]*\])""")
 """Signs that a line is in another format, such as a row of a table, or a part of a program."""
 
 
 def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
-    """Parse a list of server names such as ``a,b,c``, or ``a=2,b=1`` with weights."""
-    # `exact` means that server names are taken literally. Otherwise, names that look like mistakes,
-    # such as "---", are rejected.
+    """Parse ``a,b,c`` or ``a=2,b=1``. Unless ``exact``, names that look like mistakes are refused."""
     nodes = NodeList(text, exact=exact)
     at = len(text.text) - len(text.text.lstrip())
     weight: str | None = None
@@ -47,22 +38,12 @@ def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
         if template := describe_template(word):
             text.wrong(start, f"{shown(word)} {template}")
         if _OPTION.match(word):
-            text.wrong(
-                start,
-                (
-                    f"{shown(word)} is not allowed in a comma-separated list of nodes: write a weight as in a=2; to "
-                    "set zones, list the nodes in a file"
-                ),
-            )
+            hint = "write a weight as in a=2; to set zones, list the nodes in a file"
+            text.wrong(start, f"{shown(word)} is not allowed in a comma-separated list of nodes: {hint}")
         if weight is not None and "." not in weight and NUMBER.fullmatch(word):
-            text.wrong(
-                start,
-                (
-                    f"cannot tell whether {weight},{word} is one decimal number, or a weight followed by a "
-                    f"node named {word}: write a fractional weight with a dot, as in a={weight}.{word}, or "
-                    "list the nodes in a file"
-                ),
-            )
+            what = f"{weight},{word} is one decimal number, or a weight followed by a node named {word}"
+            hint = f"write a fractional weight with a dot, as in a={weight}.{word}, or list the nodes in a file"
+            text.wrong(start, f"cannot tell whether {what}: {hint}")
         name, weight = split_weight(word)
         _check_equals(text, name, start)
         nodes.add(name, start, 1.0 if weight is None else weight)
@@ -71,15 +52,12 @@ def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
 
 
 def read_lines(text: NamedText) -> DescribedNodes:
-    """Parse a file with the name of one server on each line. ``#`` begins a comment."""
-    # A line looks like `NAME weight=2 zone=eu-1`, with the parts separated by spaces or commas. Short forms such as
-    # `NAME=2` are accepted too; see `split_weight`.
+    """Parse lines such as ``NAME weight=2 zone=eu-1``, or the forms of `split_weight`. ``#`` begins a comment."""
     is_one_line = "\n" not in text.text.strip() and "#" not in text.text
     if "," in text.text and is_one_line and not _WITH_OPTIONS.fullmatch(text.text.strip()):
         numbers = [NUMBER.fullmatch(part.strip()) is not None for part in text.text.strip().strip(",").split(",")]
         if all(numbers) or not any(numbers):
-            # Treat the line as a comma-separated list of nodes only if it is all numbers or all names. A mix, such as
-            # `a,2`, may instead be a table row with one node and its weight.
+            # A mix such as `a,2` may be a row of a table instead.
             return read_names(text, exact=False)
     nodes = NodeList(text)
     title = _TITLE.match(text.text)
@@ -95,7 +73,7 @@ def read_lines(text: NamedText) -> DescribedNodes:
             text.wrong(start, f"each line must be one node, not {shown(first)} ({hint})")
         _check_format(text, first, start)
         _add_line(nodes, words)
-    nodes.refuse_heading(lambda: text.find(next(iter(nodes.nodes))))
+    nodes.refuse_heading()
     if not nodes.nodes:
         text.wrong(None, "there are no nodes in this file: write one name per line")
     return nodes.described()
@@ -117,10 +95,7 @@ def _check_equals(text: NamedText, name: str, at: int) -> None:
 
 
 def _add_line(nodes: NodeList, words: Sequence[tuple[str, int]]) -> None:
-    """Parse one line of a nodes file, with a name and an optional weight and zone, and add that node to ``nodes``.
-
-    ``words`` contains the words of the line, each with its position in the file.
-    """
+    """Add the node of one line. ``words`` has each word with its offset."""
     text, start = nodes.text, words[0][1]
     options: dict[str, tuple[str, int]] = {}
     others: list[tuple[str, int]] = []

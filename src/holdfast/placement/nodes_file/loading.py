@@ -1,8 +1,4 @@
-"""Loads a list of nodes (servers) from a file or from a text such as ``a,b,c``, and builds a hash ring
-or similar object from it.
-
-A file's format is detected from its contents.
-"""
+"""Detects the format of a nodes file, and builds a placement from one or several."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from ...errors import HoldfastError, Misuse
 from ..base import Placement
 from ..registry import from_dict, make
 from .data import as_map, read_data
-from .described import DescribedNodes
+from .described import DescribedNodes, two_spellings
 from .json_format import parse_json
 from .line_format import read_lines, read_names
 from .table_format import find_header, read_table
@@ -28,9 +24,7 @@ SHOWN = 40
 """How many characters of a list of names an error message shows."""
 
 SIGNIFICANT_LINES = 200
-"""How many lines at the start of a file are examined to decide whether the file is YAML. Comments
-and empty lines do not count.
-"""
+"""How many lines decide whether a file is YAML. Comments and empty lines do not count."""
 
 _JSON = re.compile(r"""\s*+(?:\{\s*+["}]|\[\s*+(?:["\[{\]]|-?\d[\d.]*+\s*+[,\]])|"[^"\n]*+"[ ]*+(?:\n|$))""")
 _TOML_NODES = re.compile(r"""(?m)^[ \t]*+(?:\[{1,2}+[ \t]*+["']?nodes["']?[ \t]*+[.\]]|["']?nodes["']?[ \t]*+=)""")
@@ -84,11 +78,7 @@ def _is_file(source: str) -> bool:
 
 
 def _join(found: Sequence[DescribedNodes], sources: Sequence[Source]) -> DescribedNodes:
-    """Merge the nodes and options that were read from several nodes files. ``sources`` names the
-    files, for error messages.
-
-    Raises `Misuse` if a node is listed twice, or an option has conflicting values.
-    """
+    """Merge several lists. Raises `Misuse` if a node is given twice, or options or spellings of zones differ."""
     nodes, options, urls = found[0]
     for described, source in zip(found[1:], sources[1:], strict=True):
         if twice := nodes.keys() & described.nodes.keys():
@@ -100,6 +90,8 @@ def _join(found: Sequence[DescribedNodes], sources: Sequence[Source]) -> Describ
                     "nodes file; the files must agree"
                 )
         nodes, urls = nodes | described.nodes, urls | described.urls
+        for _, what in two_spellings(nodes):
+            raise Misuse(f"{_shown(os.fspath(source))}: {what}")
     return DescribedNodes(nodes, options, urls)
 
 
@@ -112,9 +104,6 @@ def _described(found: DescribedNodes | Placement, wanted: Mapping[str, Any]) -> 
 
 
 def _read(source: str) -> DescribedNodes | Placement:
-    """Read a list of nodes (servers) from ``source``, which is a file path or a text such as ``a,b,c``. A file's format
-    is detected from its contents.
-    """
     if not source.strip():
         raise Misuse("the list of nodes is empty, perhaps because a variable is not set")
     if not _is_file(source):
@@ -132,13 +121,8 @@ def _read(source: str) -> DescribedNodes | Placement:
     if header:
         return read_table(text, header)
     if lines and lines[0].startswith(("//", "/*")):
-        text.wrong(
-            text.text.index(lines[0]),
-            (
-                "remove this comment: a file that lists nodes cannot have // or /* comments (use # instead, "
-                "except in JSON)"
-            ),
-        )
+        what = "a file that lists nodes cannot have // or /* comments (use # instead, except in JSON)"
+        text.wrong(text.text.index(lines[0]), f"remove this comment: {what}")
     if any(map(_YAML_LINE.match, lines)):
         return _from_data(text, parse_yaml(text))
     return read_lines(text)

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from .described import CELL_ERRORS, NAME_FIELDS, DescribedNodes, NodeList
-from .records import FIELDS, add_record, field_name
+from .described import CELL_ERRORS, NAME_FIELDS, TOTAL, DescribedNodes, NodeList
+from .records import FIELDS, REMARKS, add_record, field_name
 from .text import NamedText
 
 HEADER_LINES = 200
@@ -18,20 +18,13 @@ HEADER_LINES = 200
 SEPARATORS = (",", ";", "\t", "|")
 
 ONLY_COLUMN = ("name", "hostname")
-"""The words that are recognized as the header of a table with a single column of node names. Words such as "server" are
-left out on purpose, because they could be a real node's name.
-"""
-
-TOTALS = {"total", "totals", "grand total", "sum", "summe", "gesamt", "somme", "suma", "totale"}
-"""Labels that mark a spreadsheet's row of totals, in several languages. Such a row must not be read as a node."""
+"""The headers of a table with one column. A word such as "server" could be a real node's name."""
 
 _RULE = re.compile(r"[\s|:+=-]*")
 """A line between the rows of a table, such as ``|---|---|``."""
 
 _OTHER_SEPARATOR = re.compile(r"""\w++([^\w\s"'.-])\S+""")
-"""Matches a table header whose column separator is not in `SEPARATORS`, such as
-``name:weight``. Group 1 is the separator.
-"""
+"""Matches a header with a separator that is not in `SEPARATORS`, such as ``name:weight``."""
 
 _THOUSANDS = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
 """Matches an ambiguous number such as ``1,500`` or ``1.500``. Depending on the locale, it means either 1500 or 1.5."""
@@ -45,9 +38,6 @@ class Header(NamedTuple):
 
 
 def find_header(text: NamedText) -> Header | None:
-    """Find the header row, such as ``name,weight``, in a CSV-like list of servers. Return its position in ``text`` and
-    its column separator, or None if there is no header row.
-    """
     at = 0
     for line in islice(text.lines(), HEADER_LINES):
         if field_name(line).strip('"') in ONLY_COLUMN:
@@ -58,8 +48,7 @@ def find_header(text: NamedText) -> Header | None:
                 continue
             cells = [field_name(cell) for cell in _cells(line, separator)]
             known = [cell for cell in cells if cell in FIELDS]
-            # Decide whether this line is the table's header row. With a common separator such as a comma, one known
-            # column name is enough. With any other separator, such as a space, all cells must be known column names.
+            # With a usual separator, one known column makes a header. With another, such as a space, all must be known.
             if known and len(cells) > 1 and (separator in SEPARATORS or len(known) == len(cells)):
                 return Header(at, separator)
         at += len(line) + 1
@@ -67,54 +56,49 @@ def find_header(text: NamedText) -> Header | None:
 
 
 def read_table(text: NamedText, header: Header) -> DescribedNodes:
-    """Parse ``text`` as a table, such as a CSV file, with one server per row, and return the servers. ``header`` gives
-    the position of the header row and the column separator.
-    """
     nodes = NodeList(text)
     rows = _rows(text, header)
     _, names = next(rows)
-    _check_above(text, header, sum(map(bool, names)))
     fields = [*map(field_name, names)]
+    _check_above(text, header, [field for field in fields if field])
     if not any(field in NAME_FIELDS for field in fields):
         text.wrong(header.at, "the table has no column called name")
     for column, name in enumerate(names):
-        if name and (field_name(name) not in FIELDS or names.index(name) != column):
+        if name and fields[column] not in REMARKS and (fields[column] not in FIELDS or names.index(name) != column):
             what = "is given twice" if field_name(name) in FIELDS else "is unknown"
-            text.wrong(
-                text.text.index(name, header.at),
-                f"the column {name!r} {what}; nodes have name, weight and zone: rename the column or remove it",
-            )
+            hint = "nodes have name, weight and zone: rename the column, or call it notes to have it ignored"
+            text.wrong(text.text.index(name, header.at), f"the column {name!r} {what}; {hint}")
     for at, cells in rows:
-        if [*map(field_name, cells)] == fields or not any(cells):
-            # Skip empty rows, and the repeated headers of concatenated files.
+        is_comment = cells[0][:1] == "#" and cells[0].casefold() not in CELL_ERRORS
+        if is_comment and fields[0] in REMARKS and any(cells[1:]):
+            text.wrong(at, "cannot tell whether this row is a comment, or a node with a remark: remove it, or the #")
+        if is_comment or [*map(field_name, cells)] == fields:  # joined files repeat their header
             continue
         if len(cells) == 1 < len(names) or len(cells) > len(names):
             text.wrong(at, f"this row has {len(cells)} cells, but the header has {len(names)}")
         cells += [""] * (len(names) - len(cells))
         record: dict[str, object] = {}
         for name, cell in zip(names, cells, strict=True):
-            if name:
+            if name and field_name(name) not in REMARKS:
                 record[name] = cell or None
-            elif cell:
+            elif cell and not name:
                 text.wrong(at, f"this row has {cell!r} in a column without a name")
         _check_row(text, at, record, header.separator)
         add_record(nodes, record, at, lambda _, at=at: at)  # type: ignore[misc]
     return nodes.described(at=header.at)
 
 
-def _check_above(text: NamedText, header: Header, columns: int) -> None:
-    """Check the lines above the header row in a table of nodes, such as a CSV file. Raise `Misuse` if one of them looks
-    like a node's row rather than a title.
-    """
+def _check_above(text: NamedText, header: Header, fields: list[str]) -> None:
+    """Raise `Misuse` if a line above the header looks like a node's row rather than a title."""
+    columns = sum(field not in REMARKS for field in fields)
     above = text.text[: header.at].split("\n")[:-1]
     is_apart = bool(above) and not above[-1].strip('" ')
     at = 0
     for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        # In a CSV file with one column, a title line looks just like a data row. Treat a line as a title if it is
-        # capitalized, and a blank line separates it from the column heading.
+        # With one column, only its capital and the empty line below tell a title from a row.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
-        if len(filled) == columns and not is_title:
+        if 0 < columns <= len(filled) <= len(fields) and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")
         at += len(line) + 1
 
@@ -124,27 +108,19 @@ def _check_row(text: NamedText, at: int, record: dict[str, object], separator: s
         if not isinstance(cell, str):
             continue
         if field_name(name) != "weight":
-            if cell.casefold() in TOTALS:
+            if TOTAL.fullmatch(cell):
                 text.wrong(at, f"this row looks like the sum of the others, not like a node: {cell!r}; remove it")
             continue
         if _THOUSANDS.fullmatch(cell) and ("," in cell or separator != ","):
-            text.wrong(
-                at,
-                (
-                    f"the weight {cell} is ambiguous, because '{cell[-4]}' could mark thousands or decimals: "
-                    f"write {cell[:-4]}{cell[-3:]} for thousands, or {cell}0 for decimals"
-                ),
-            )
+            hint = f"write {cell[:-4]}{cell[-3:]} for thousands, or {cell}0 for decimals"
+            why = f"'{cell[-4]}' could mark thousands or decimals"
+            text.wrong(at, f"the weight {cell} is ambiguous, because {why}: {hint}")
         if re.fullmatch(r"\d+,\d+", cell):
             record[name] = cell.replace(",", ".")
 
 
 def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
-    """Yield ``(offset, fields)`` for each row of the CSV-like table in ``text``, starting with the header row.
-
-    ``header`` says where the table starts and what separates its columns. Comments and separator lines such as
-    ``|---|---|`` are skipped.
-    """
+    """Yield the offset and the cells of each row, the header first. Empty rows and rules are skipped."""
     at = header.at
     lines = text.lines(at)
     used = 0
@@ -169,12 +145,11 @@ def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
         if cells is None:
             return
         cells = [cell.strip() for cell in cells]
-        if not _RULE.fullmatch("".join(cells)) and (cells[0][:1] != "#" or cells[0].casefold() in CELL_ERRORS):
+        if not _RULE.fullmatch("".join(cells)):
             yield start, cells
 
 
 def _cells(line: str, separator: str | None) -> list[str]:
-    """Split one line of a CSV-like table into its fields. If ``separator`` is None, split at whitespace."""
     if separator is None:
         return line.split()
     try:
