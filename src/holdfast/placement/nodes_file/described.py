@@ -169,12 +169,12 @@ class NodeList:
 
 def two_spellings(nodes: Mapping[str, Node], *, of_hosts: bool = False) -> Iterator[tuple[str, str]]:
     """Yield each zone that is another one spelled differently, with a message. So for host names, with ``of_hosts``."""
-    zones = {node.zone: re.sub("[_ ]", "-", node.zone) for node in nodes.values() if node.zone}
+    zones = {node.zone: re.sub("[_ ]", "-", node.zone.rstrip(".")) for node in nodes.values() if node.zone}
     hosts = {name: name for name in nodes if of_hosts and _ADDRESS.search(name) and "/" not in name}
     for kind, names in (("zones", zones), ("nodes", hosts)):
         seen: dict[str, str] = {}
         for name, plain in names.items():
-            if (first := seen.setdefault(unicodedata.normalize("NFC", plain).casefold(), name)) != name:
+            if (first := seen.setdefault(unicodedata.normalize("NFKC", plain).casefold(), name)) != name:
                 yield name, f"{first!r} and {name!r} would be two {kind}: use one spelling, or names that differ more"
 
 
