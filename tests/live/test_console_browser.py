@@ -30,6 +30,7 @@ TOKEN = "let-me-change-things"
 NASTY = "<script>document.title = 'mine'</script><img src=x onerror=alert(1)>"
 TURNED = "\N{RIGHT-TO-LEFT OVERRIDE}gnp.exe"
 ROWS = "[...document.querySelectorAll('#list tbody tr:not([aria-hidden])')].map(row => row.textContent)"
+TOP = "[document.querySelector('#figures').textContent, getComputedStyle(document.querySelector('#light')).background]"
 
 
 class Scene:
@@ -43,6 +44,7 @@ class Scene:
         self.nodes = [f"--node=r{number}={node.url}" for number, node in enumerate(nodes, 1)]
         self.kept: list[object] = []
         self.url = ""
+        self.before_data: list[str] = []
 
     def open(self) -> None:
         for number, web in enumerate(self.webs, 1):
@@ -58,10 +60,11 @@ class Scene:
         self.browser.go(self.url)
         self.browser.until("document.querySelector('#confirm').open")  # the token is needed for reading, too
         assert self.browser.run("document.querySelector('#engine').textContent") == ""
+        self.before_data = self.browser.run(TOP)
         self.browser.type(TOKEN)
         self.browser.press("Enter")
         self.browser.until("document.querySelectorAll('#groups tbody tr').length == 3")
-        assert "members3" in self.browser.run("document.querySelector('#figures').textContent")
+        self.browser.until(f"{TOP}[0].includes('members3')")
 
     def _fill(self) -> None:
         """Locks whose holders stay as they are."""
@@ -108,6 +111,13 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             yield scene
         finally:
             scene.close()
+
+
+def test_there_are_no_figures_and_no_green_light_before_the_first_data(scene: Scene) -> None:
+    figures, light = scene.before_data
+    assert "0" not in figures
+    scene.browser.until("document.querySelector('#status').textContent == 'live'")
+    assert scene.browser.run(TOP)[1] != light
 
 
 def test_a_holder_is_killed_and_the_page_shows_who_takes_over(scene: Scene) -> None:
@@ -184,6 +194,11 @@ def test_an_election_is_handed_over_to_who_stands_by(scene: Scene) -> None:
     follows = threading.Thread(target=lambda: scene.kept.append(scene.webs[2].election("backup").campaign()))
     follows.start()
     browser.until("document.querySelectorAll('#elections td button').length == 1")
+    cells = "[...document.querySelectorAll('#elections td:nth-child(n + 3)')]"
+    browser.resize(1010, 900)
+    cut = browser.run(f"{cells}.filter(cell => cell.scrollWidth > cell.clientWidth).map(cell => cell.textContent)")
+    browser.resize(1440, 900)
+    assert cut == []
     browser.click("#elections td button")
     browser.until("document.querySelector('#confirm').open")
     browser.run(f"document.querySelector('#token').value = {json.dumps(TOKEN)}")
@@ -214,6 +229,7 @@ def test_partitions_move_on_the_ring_when_a_member_leaves(scene: Scene) -> None:
     fourth = holdfast.connect(scene.server.url, owner="web-4:4714")
     share = fourth.partitions("orders", 96).join(name="web-4")
     scene.browser.until(f"{owns()} == '24,24,24,24'")
+    scene.browser.until(f"{TOP}[0].includes('members4')")  # the fourth is in no group
     share.leave()
     fourth.close()
     scene.browser.until(f"{owns()} == '32,32,32'")

@@ -9,9 +9,23 @@ let fleet = null, places = {};
 const sets = new Map(); // the elements of each set of partitions, by its name
 const stories = new Map(); // the <details> element that shows each failover's timeline
 
+// Count the members of elections, groups and partitions. A process that is in several of them counts once.
 export const members = () => {
-  const all = fleet ? fleet.groups.flatMap((group) => group.members) : [];
-  return { all: all.length, suspect: all.filter((one) => one.health !== "alive").length };
+  const all = new Set(), suspect = new Set();
+  for (const claims of fleet ? [
+    ...fleet.elections.map((one) => [one.leader, ...one.candidates]),
+    ...fleet.groups.map((one) => one.members),
+    ...fleet.partitions.map((one) => one.members.map((member) => member.claim)),
+  ] : []) {
+    const times = new Map();
+    for (const { owner, health } of claims.filter(Boolean)) {
+      times.set(owner, (times.get(owner) ?? 0) + 1);
+      const member = `${times.get(owner)} ${owner}`;
+      all.add(member);
+      if (health !== "alive") suspect.add(member);
+    }
+  }
+  return { all: all.size, suspect: suspect.size };
 };
 export const partitions = () => {
   const all = fleet ? fleet.partitions : [];
@@ -19,7 +33,7 @@ export const partitions = () => {
   return { all: sum((one) => one.count), unowned: sum((one) => one.unowned.length), moving: sum((one) => one.handing_over.length) };
 };
 
-// Return when the displayed data was read from the lock server.
+// Return when the displayed data was read from the engine.
 export const seen = () => fleet?.at;
 
 export const update_places = (data) => { places = data; };

@@ -22,6 +22,7 @@ let sort = { by: "waiting", down: true };
 let stale = false, drawing = false, complete = false;
 let open = null; // the lock whose details dialog is open
 
+export const set_complete = () => { if (!complete) { complete = stale = true; draw(); } };
 export const address = (one) => `${one.kind}:${one.name}`;
 // Return the totals for the top of the page. `unseen` counts the locks whose state the server has not read yet.
 export const total = () => {
@@ -38,7 +39,6 @@ export const total = () => {
 // Apply an update from the server: `locks` are new or changed, and `gone` has the addresses of those to remove. If
 // `whole` is true, `locks` is the complete list.
 export function update({ locks, gone }, whole) {
-  complete = true;
   if (whole) {
     const here = new Set(locks.map(address));
     gone = [...known.keys()].filter((one) => !here.has(one));
@@ -92,7 +92,7 @@ function apply_filter() {
   const text = shown.length === order.length ? number(order.length) : `${number(shown.length)} of ${number(order.length)}`;
   clearTimeout(apply_filter.timer);
   // Update the count only after a pause in typing.
-  apply_filter.timer = setTimeout(() => set_text(element("count"), text), apply_filter.timer ? 300 : 0);
+  apply_filter.timer = setTimeout(() => set_text(element("count"), complete || order.length ? text : ""), apply_filter.timer ? 300 : 0);
 }
 
 // The list is not re-sorted while the user may be about to click a row.

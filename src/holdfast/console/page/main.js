@@ -10,8 +10,11 @@ import { follow } from "./updates.js";
 import * as stores from "./stores.js";
 import { clock, set_clock, now, number, span } from "./format.js";
 
-let engine = null;
+let engine = null, has_locks = false;
 let silent = "connecting"; // why no updates are arriving, or "" if they are
+
+// The console sends an empty list of locks also before its first answer from the engine.
+const has_data = () => has_locks && Boolean(fleet.seen());
 
 // The handler for each type of server-sent event.
 const handlers = {
@@ -28,6 +31,7 @@ const handlers = {
   },
   fleet(data) {
     fleet.update(data);
+    state();
     figures();
   },
   places(data) {
@@ -46,6 +50,8 @@ const handlers = {
     locks.update(data.locks, true);
     charts.update(data.times, true);
     fleet.update_events(data.events, true);
+    has_locks = true;
+    state();
     figures();
   },
 };
@@ -54,8 +60,10 @@ const handlers = {
 // time beside it, which changes every second.
 function state() {
   const out = silent || (engine?.out_since ? "the engine does not answer" : "");
-  set_text(element("status"), out || "live");
+  set_text(element("status"), out || (has_data() ? "live" : "reading"));
   document.body.classList.toggle("old", Boolean(out));
+  document.body.classList.toggle("blank", !has_data());
+  if (has_data()) locks.set_complete();
   tick();
 }
 
@@ -82,7 +90,7 @@ function figures() {
   values.forEach(([name, value, more = "", warn = false], place) => {
     if (!list.children[place]) list.append(create("div", {}, create("dt", { textContent: name }), create("dd"), create("dd")));
     const [, much, rest] = list.children[place].children;
-    set_text(much, value);
+    set_text(much, has_data() ? value : "–");
     set_text(rest, more);
     rest.className = warn ? "warn" : "soft";
   });
