@@ -17,9 +17,10 @@ from holdfast.cli import choose_lock, choose_ring
 from holdfast.cli.bench import results_table
 from holdfast.cli.status_output import StatusTables
 from holdfast.cli.tables import fitted
+from holdfast.core.changes import ChangeStep, FailoverChange
 from holdfast.lab.bench.waiting import WaitingRow
 from holdfast.model import ClaimView, Snapshot
-from holdfast.status.overview import Overview
+from holdfast.status.overview import Failover, Overview
 
 ROW = WaitingRow("Adaptive", 32, 12_345.0, 14_000.0, 0.001, 0.02, 12.3, 0.999, 1234.5, 0.123456, 0.999, 123.0)
 
@@ -63,6 +64,25 @@ def test_the_status_fits_and_keeps_its_numbers_whole(width: int) -> None:
     assert max(map(len, text.splitlines())) <= width
     assert text.count("12 min 34 s") >= 2
     assert text.count("web-1.example.com:4711") >= 2
+    assert all(str(claim.token) in text for claim in claims)
+    assert "invoice:2026-12-23:42" in text
+
+
+@pytest.mark.parametrize("width", [200, 120, 100, 80])
+def test_each_failover_is_one_row_under_its_columns(width: int) -> None:
+    what, by = "web-2.example.com:4712 leads after web-1.example.com:4711", "web-2.example.com:4712"
+    steps = (ChangeStep("gone", 1e9), ChangeStep("leads", 1e9 + 0.21))
+    failover = Failover(
+        "election", "scheduler", FailoverChange(what, "the leader stopped without resigning", by, steps)
+    )
+    (part,) = StatusTables(width).sections(Overview(0.0, failovers=(failover, failover)))
+    _, header, *lines = drawn(part, width).splitlines()
+    rows = [line for line in lines if line.strip() != "election:scheduler"]
+    assert [(row.index(what), row.index("210 ms") + 6) for row in rows] == [
+        (header.index("what"), header.index("took") + 4)
+    ] * 2
+    assert "election:scheduler" in lines[0]
+    assert ("why" in header) == (width == 200)
 
 
 def test_a_very_long_name_does_not_take_the_table_away() -> None:

@@ -21,11 +21,11 @@ from .verbs import VerbGroup
 VERBS = {
     "run": "Run a command while holding a lock.",
     "lead": "Keep a command running on exactly one machine.",
-    "handover": "Stop a command that `holdfast lead` runs, then start it on another machine.",
-    "probe": "Check the health of `holdfast lead`, as a container's liveness probe.",
-    "each": "Run a command for each line of input; machines can share the work.",
+    "handover": "Move a command that `holdfast lead` runs to another machine.",
+    "probe": "Check the health of `holdfast lead`, as a container's probe.",
+    "each": "Run a command for each line of input, on one or many machines.",
     "place": "Show on which node each key is placed.",
-    "plan": "Show which keys move when servers are added or removed.",
+    "plan": "Show which keys move when nodes are added or removed.",
     "status": "Show leaders, members, partitions, locks and the last failovers.",
     "watch": "Show the status live in the terminal.",
     "console": "Show the status live in the browser.",
@@ -63,11 +63,11 @@ HELP = """\
 Locks and shared work for services on one or many machines.
 
 \b
-  holdfast run nightly -- ./backup.sh              # runs on one machine at a time, wherever it is started
+  holdfast run nightly -- ./backup.sh   # on one machine at a time
   find . -name '*.wav' | holdfast each encode -- flac -s {}
-  find . -type f | holdfast place --nodes a,b,c    # which node has which file
-  holdfast status                                  # who holds a lock, and who waits
-  holdfast demo                                    # a job with faults, in a few seconds
+  ls | holdfast place --nodes a,b,c     # which node has which file
+  holdfast status                       # who holds a lock, and who waits
+  holdfast demo                         # a job with faults, in seconds
 
 The state is kept by an engine, which --engine or HOLDFAST_URL names, for example redis://host or sqlite:///path. The
 default is a file that belongs to this user on this machine.

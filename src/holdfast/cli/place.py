@@ -40,11 +40,11 @@ Empty lines are ignored, and a carriage return at the end of a line is removed. 
 is the same on every machine, and needs no engine.
 
 \b
-  A nodes file has one node on each line:     or is in TOML:
-  cache-1                                     algorithm = "ring"     # the default
-  cache-2  weight=2.5                         [nodes]
-  10.0.0.7:11211  weight=2 zone=eu-1          cache-1 = {}
-                                              "10.0.0.7:11211" = { weight = 2, zone = "eu-1" }
+  A nodes file has a node on each line:   or is in TOML:
+  cache-1                                 algorithm = "ring"
+  cache-2  weight=2.5                     [nodes]
+  10.0.0.7:11211  weight=2 zone=eu-1      cache-1 = {}
+                                          b = { weight = 2, zone = "eu-1" }
 
 The contents of a file decide its format. It can also be a table with the columns name, weight and zone (CSV with any
 separator), JSON, YAML, or the output of to_dict(). On the command line, a=2,b=1 gives weights.

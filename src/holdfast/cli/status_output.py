@@ -1,8 +1,4 @@
-"""Formats the status of locks, elections and partitions as tables for the terminal. Extra lines say who is waiting for
-a lock, and which partitions are changing owner.
-
-Long tables are cut, and say how many rows are left out. Locks with the most waiters come first.
-"""
+"""The status as tables for a terminal. Long tables are cut, and say how many rows are left out."""
 
 from __future__ import annotations
 
@@ -25,7 +21,7 @@ from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview
 from ..status.partitions import MemberPartitions, PartitionsStatus, PartitionStatus
 from .formatting import clock, exact, short, span
 from .output import printable
-from .tables import fitted, plain_table
+from .tables import fits, fitted, grouped, plain_table
 
 T = TypeVar("T")
 
@@ -38,35 +34,24 @@ WHOLE = frozenset({"since", "lease", "lease ends in", "token", "took", "when"})
 NARROW = 90
 """If the terminal is narrower than this, tables show only the most important columns."""
 
-CLAIM, CLAIM_WIDE = ("kind", "name", "who", "state", "since"), ("lease ends in", "token")
-"""The columns of the table of locks, and the columns that are added on a wide terminal."""
-
 FAILOVERS = 5
 """How many failovers are shown."""
 
 MANY = 1000
-"""`holdfast status` fetches only some of the locks. If it skips at least this many, it prints a hint on
-how to filter locks by name.
-"""
+"""If this many locks are left out, a hint says how to filter them by name."""
 
 
 class StatusTables:
-    """Formats a lock server's status as tables for a terminal: who holds each lock, who leads each election, and so on.
-
-    ``width`` is the terminal's width in characters. ``rows`` limits the rows of each table; None means no limit.
-    """
+    """The tables for a terminal of ``width`` characters, with at most ``rows`` rows each, or all if that is None."""
 
     def __init__(self, width: int, rows: int | None = ROWS) -> None:
-        self.width = width - 4  # the width available to a table, after its indentation
+        self.width = width - 2  # less the indentation
         self.wide = width >= NARROW
         self.rows = rows
+        self._claim_columns = ("kind", "name", "who", "state", "since", *["lease ends in"] * self.wide, "token")
 
     def sections(self, view: Overview) -> Iterator[RenderableType]:
-        """Yield the sections that show the status snapshot ``view`` in a terminal: elections, groups,
-        partitions, locks and failovers.
-
-        Each section is a title followed by a table. Empty sections are left out.
-        """
+        """Yield each section that is not empty, with its title."""
         last = view.failovers[:FAILOVERS]
         for title, is_present, part in (
             ("elections", view.elections, self.elections(view.elections)),
@@ -79,38 +64,31 @@ class StatusTables:
                 yield Lines(Text(title, style="bold"), *(indented(one) for one in part))
 
     def elections(self, elections: Sequence[ElectionStatus]) -> Iterator[RenderableType]:
-        """Yield a table of elections, with the leader and the candidates of each."""
-        table = self._table("name", "who", "state", "since", "lease", wide=("token", "payload"))
+        table = self._table("name", "who", "state", "since", "lease", "token", wide=("payload",))
         shown, rest = self._bounded([(one, member) for one in elections for member in _participants(one)])
         for election, member in shown:
             leads = member is election.leader
             since_s = election.since_s if leads and election.since_s is not None else member.claim.age_s
             state = election.state if leads and election.state else "leads" if leads else "stands by"
             payload = election.payload if leads else b""
-            self._row(table, election.name, member, state, span(since_s), lease(member),
-                      wide=(str(member.claim.token), short(payload)))  # fmt: skip
-        yield fitted(table, self.width)
+            cells = state, span(since_s), lease(member), str(member.claim.token)
+            self._row(table, election.name, member, *cells, wide=(short(payload),))
+        yield self._grouped(table, "name")
         yield from _more(rest, "candidate")
         for one in elections:
             if one.leader is None:
                 yield Text(f"nobody leads {printable(one.name)}", style="red")
 
     def groups(self, groups: Sequence[GroupStatus]) -> Iterator[RenderableType]:
-        """Yield a table for the terminal that lists the member processes of each group, with their health."""
-        table = self._table("name", "who", "health", "since", wide=("payload",))
+        table = self._table("name", "who", "health", "since", "token", wide=("payload",))
         shown, rest = self._bounded([(group, member) for group in groups for member in group.members])
         for group, member in shown:
-            self._row(table, group.name, member, health(member), span(member.claim.age_s),
-                      wide=(short(member.claim.payload),))  # fmt: skip
-        yield fitted(table, self.width)
+            cells = health(member), span(member.claim.age_s), str(member.claim.token)
+            self._row(table, group.name, member, *cells, wide=(short(member.claim.payload),))
+        yield self._grouped(table, "name")
         yield from _more(rest, "member")
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
-        """Yield a status table for each group of workers in ``sets``.
-
-        The workers of a group divide numbered partitions among themselves. Each row shows how many partitions a worker
-        owns now, and how many are assigned to it.
-        """
         for one in sets:
             yield Text(printable(one.name) + ": " + state_of(one))
             has_loads = any(portion.load is not None for portion in one.portions)
@@ -122,27 +100,22 @@ class StatusTables:
                 cells = [printable(portion.name), state(portion), f"{portion.owned:,}", should]
                 cells += [_load(portion.load)] if has_loads else []
                 table.add_row(*cells, *((printable(portion.owner),) if self.wide else ()))
-            yield indented(fitted(table, self.width))
+            yield indented(fitted(table, self.width - 2))
             yield from _more(rest, "member")
             if self.rows is None:
-                yield indented(fitted(_places(one.places), self.width))
+                yield indented(fitted(_places(one.places), self.width - 2))
             else:
                 for place in islice(_unsettled(one), 3):
                     yield indented(Text(place))
 
     def locks(self, locks: Sequence[Snapshot], unseen: LockTotals = NONE) -> Iterator[RenderableType]:
-        """Yield the status output for ``locks``, as objects that the rich library can print. First comes a table of
-        holders and waiters, then a sentence about each lock that has waiters.
-
-        ``locks`` may be only some of the server's locks. ``unseen`` has three totals for the rest: locks, holders and
-        waiters. The output uses them to say how much is left out.
-        """
-        table = self._table(*CLAIM, wide=CLAIM_WIDE)
+        """Yield a table of claims, and a sentence on each lock with waiters. ``unseen`` counts the locks not read."""
+        table = self._table(*self._claim_columns)
         busiest_first = sorted(locks, key=lambda one: len(one.waiting), reverse=True)
         shown, rest = self._bounded([(one, claim) for one in busiest_first for claim in one.claims])
         for one, claim in shown:
             table.add_row(*self._cells(one, claim))
-        yield fitted(table, self.width)
+        yield self._grouped(table, "kind", "name")
         yield from _more(rest + unseen.admitted + unseen.waiting, "claim")
         if unseen.locks >= MANY:
             waiting = unseen.waiting + sum(len(one.waiting) for one in locks)
@@ -154,11 +127,8 @@ class StatusTables:
         yield from (Text(waits(one)) for one in waited_for)
 
     def more_locks(self, locks: Sequence[Snapshot]) -> Iterator[str]:
-        """Yield the lines of a plain-text table with the holders and waiters of ``locks``.
-
-        For very many locks, this is much faster than rendering a table with the ``rich`` library.
-        """
-        rows: list[tuple[str, ...]] = [CLAIM + CLAIM_WIDE if self.wide else CLAIM]
+        """Yield the same as `locks` in plain lines, which is much faster than a table of ``rich``."""
+        rows: list[tuple[str, ...]] = [self._claim_columns]
         rows += [self._cells(one, claim) for one in locks for claim in one.claims]
         widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
         for row in rows:
@@ -168,23 +138,21 @@ class StatusTables:
     def _cells(self, one: Snapshot, claim: ClaimView) -> tuple[str, ...]:
         state = "holds" if claim.admitted else "waits"
         cells = one.kind, printable(one.name), printable(claim.owner), state, span(claim.age_s)
-        return (*cells, span(claim.remaining_s), str(claim.token)) if self.wide else cells
+        return (*cells, *[span(claim.remaining_s)] * self.wide, str(claim.token))
 
     def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:
-        """Yield a table of recent failovers, with the time and duration of each. A failover is a change of an
-        election's leader, or of a partition's owner.
-        """
-        table = self._table("when", "where", "what", "took", wide=("why", "by"))
+        """Yield a table of failovers. It has the columns "why" and "by" only if there is room for them."""
+        table = self._table("when", "where", "what", "took", "why", "by", right=("took",))
         for one in failovers:
             change = one.change
-            cells = [
-                clock(one.at, date=self.wide),
-                printable(one.address),
-                printable(change.what),
-                exact(change.took_s),
-            ]
-            table.add_row(*cells, *((printable(change.why), printable(change.by)) if self.wide else ()))
-        yield fitted(table, self.width)
+            cells = one.address, change.what, exact(change.took_s), change.why, change.by
+            table.add_row(clock(one.at, date=self.wide), *map(printable, cells))
+        while table.columns[-1].header != "took" and not fits(table, self.width):
+            table.columns.pop()
+        yield grouped(table, self.width, "where")
+
+    def _grouped(self, table: Table, *naming: str) -> RenderableType:
+        return fitted(table, self.width) if self.wide else grouped(table, self.width, *naming)
 
     def _table(self, *columns: str, wide: Sequence[str] = (), right: Sequence[str] = ()) -> Table:
         table = plain_table(*columns, *(wide if self.wide else ()), numbers=right)
@@ -218,28 +186,17 @@ def _more(rest: int, what: str) -> Iterator[RenderableType]:
 
 
 def lease(member: MemberStatus) -> str:
-    """Format the time until the lease of the process ``member`` expires, such as ``12 s left``.
-
-    If the process is late in renewing its lease, it may have failed. The text is then like ``3 s left: suspect``.
-    """
+    """Return ``12 s left``, or ``3 s left: suspect`` if the renewal is late."""
     return f"{span(member.claim.remaining_s)} left{'' if member.health == ALIVE else ': ' + member.health}"
 
 
 def health(member: MemberStatus) -> str:
-    """Return a text that says whether the process ``member`` seems alive.
-
-    The text is ``alive`` if the process renews its lease on time. Otherwise it is like
-    ``suspect: 3 s of its lease left``.
-    """
     if member.health == ALIVE:
         return ALIVE
     return f"{member.health}: {span(member.claim.remaining_s)} of its lease left"
 
 
 def state(portion: MemberPartitions) -> str:
-    """Return a label for the state of a worker process, such as ``alive`` or ``leaving``. ``portion`` is
-    that worker's status record.
-    """
     if portion.member is not None:
         return health(portion.member)
     if portion.leaving:
@@ -248,10 +205,7 @@ def state(portion: MemberPartitions) -> str:
 
 
 def state_of(one: PartitionsStatus) -> str:
-    """Return a status line that says how many partitions (shards of a workload) have an owner.
-
-    An example is ``62 of 64 owned, 2 without an owner``.
-    """
+    """Return a line such as ``62 of 64 owned, 2 without an owner``."""
     owned = sum(1 for place in one.places if place.owner)
     parts = [f"all of {one.count:,} owned" if owned == one.count else f"{owned:,} of {one.count:,} owned"]
     if handed := len(one.handed_over):
@@ -262,11 +216,7 @@ def state_of(one: PartitionsStatus) -> str:
 
 
 def _unsettled(one: PartitionsStatus) -> Iterator[str]:
-    """Yield lines for ``holdfast status``, such as ``2 partitions without an owner``.
-
-    ``one`` describes some work that is split into partitions and shared by workers. Report the partitions that have no
-    owner, are changing owner, or were declined by a worker.
-    """
+    """Yield lines on the partitions that were declined, have no owner, or are changing owner."""
     for partition, names in one.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"
     moves: dict[tuple[str, str], int] = {}
@@ -280,10 +230,7 @@ def _unsettled(one: PartitionsStatus) -> Iterator[str]:
 
 
 def _places(places: Sequence[PartitionStatus]) -> Table:
-    """Build a table for the terminal that shows which process owns each partition (shard of a workload).
-
-    If a partition is being reassigned, its row also shows the new owner.
-    """
+    """Return a table of each partition's owner, and its next one if it is moving."""
     has_loads = any(place.load is not None for place in places)
     table = plain_table("partition", "who", "should own", "token", *(["load"] if has_loads else []))
     for place in places:
@@ -295,20 +242,13 @@ def _places(places: Sequence[PartitionStatus]) -> Table:
 
 
 def _load(load: float | None) -> str:
-    """Format a worker's self-reported ``load`` for the status table, as in ``12.5`` or ``4,800``.
-    None gives an empty string.
-    """
     if load is None:
         return ""
     return f"{load:.3g}" if load < 100 else f"{load:,.0f}"
 
 
 def waits(lock: Snapshot) -> str:
-    """Return a line of status text about the clients that wait for ``lock``, and about its holder.
-
-    The line says how many clients wait, and how long the first one has waited. It then names the holder, and says how
-    long ago the holder asked for the lock.
-    """
+    """Return a line that says how many wait for ``lock`` and since when, and who holds it."""
     waiting, holding = lock.waiting, lock.admitted
     first_s = max(claim.age_s for claim in waiting)
     verb = "waits" if len(waiting) == 1 else "wait"
@@ -322,10 +262,7 @@ def waits(lock: Snapshot) -> str:
 
 
 def story(failover: Failover) -> Iterator[str]:
-    """Yield the lines of a report on one failover, such as a change of leader.
-
-    The report gives the reason, a timeline of events, and the total duration.
-    """
+    """Yield the lines on one failover: its reason, its steps and its duration."""
     change = failover.change
     yield f"{printable(failover.address)}: {printable(change.what)}"
     for label, text in (("why", change.why), ("by", change.by)):

@@ -4,55 +4,76 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rich.cells import cell_len
 from rich.console import Group, RenderableType
 from rich.padding import Padding
-from rich.table import Column, Table
+from rich.table import Column, Row, Table
 from rich.text import Text
 
 WORD = re.compile(r"(?<!\d) (?!\d)")
-"""Matches a space at which the text of a table cell may wrap. Spaces next to a digit do not match, so that
-"15 ms" stays on one line.
-"""
+"""A space at which a cell may wrap. "15 ms" stays on one line."""
 
 SHORT_WORD = 12
 """Words up to this length are never broken."""
 
 
 class _Widths(NamedTuple):
-    """The minimum and maximum width of a table column.
-
-    At the width ``least``, no word has to be split. At the width ``most``, no line has to be wrapped.
-    """
+    """The widths of a column at which no word is split (``least``), and no line is wrapped (``most``)."""
 
     least: int
     most: int
 
 
 def plain_table(*headers: str, numbers: Container[str] = ()) -> Table:
-    """Return an empty, borderless table with one column for each of ``headers``.
-
-    Columns are left-aligned, except for those whose header is listed in ``numbers``.
-    """
+    """Return an empty table without borders. The columns named in ``numbers`` are aligned to the right."""
     table = Table(box=None, pad_edge=False, header_style="")
     for header in headers:
         table.add_column(header, justify="right" if header in numbers else "left", overflow="fold")
     return table
 
 
+def fits(table: Table, width: int) -> bool:
+    """Return whether ``table`` fits into ``width`` characters without wrapping."""
+    gap = table.padding[1] + table.padding[3]
+    return sum(_widths(column, width).most + gap for column in table.columns) - gap <= width
+
+
+def grouped(table: Table, width: int, *naming: str) -> RenderableType:
+    """Return a plain table like `fitted`. If it would wrap, the columns ``naming`` become headings above their rows."""
+    if fits(table, width):
+        return table
+    names = zip(*(map(str, one.cells) for one in table.columns if one.header in naming), strict=True)
+    columns = [one for one in table.columns if one.header not in naming]
+    rest = Table(*(one.copy() for one in columns), box=None, pad_edge=False)
+    groups: dict[str, list[tuple[Any, Row]]] = {}
+    for name, cells, row in zip(names, zip(*(one.cells for one in columns), strict=True), table.rows, strict=True):
+        rest.add_row(*cells)
+        groups.setdefault(":".join(name), []).append((cells, row))
+    if fitted(rest, width - 2) is not rest:
+        return fitted(table, width)
+    for column in rest.columns:
+        column.width = column.width or _widths(column, width).most
+    parts: list[RenderableType] = []
+    for name, rows in [("", [([one.header for one in columns], Row())]), *groups.items()]:
+        part = Table.grid(*(one.copy() for one in rest.columns), padding=(0, rest.padding[1] + rest.padding[3], 0, 0))
+        for cells, row in rows:
+            part.add_row(*cells, style=row.style)
+        parts += [*([Text(name, overflow="fold")] if name else []), Padding(part, (0, 0, 0, 2), expand=False)]
+    return Group(*parts)
+
+
 def fitted(table: Table, width: int) -> RenderableType:
-    """Adjust the columns of ``table`` so that it fits into ``width`` characters, and return it. If that is impossible,
-    return its rows as plain text instead.
+    """Return ``table`` with columns that fit into ``width`` characters, or else its rows as labelled text.
 
     All cells must be strings. Long cells wrap, except in columns marked ``no_wrap``. A line never breaks inside a
     quantity such as ``15 s``. A word is split only if it is longer than a third of ``width``.
     """
+    if fits(table, width):
+        return table
     gap = table.padding[1] + table.padding[3]
     needed = [_widths(column, max(SHORT_WORD, width // 3)) for column in table.columns]
-    if sum(one.most + gap for one in needed) - gap <= width:
-        return table
     least = sum(one.least for one in needed)
     if least + gap * len(needed) > width:
         gap = 1
@@ -75,11 +96,9 @@ def _widths(column: Column, longest_word: int) -> _Widths:
 
 
 def _as_texts(table: Table, width: int) -> Iterator[tuple[str, int]]:
-    """Render a table as plain lines for a narrow terminal, and yield each line with its indentation level.
+    """Yield the rows as lines of cells such as ``holders: 1``, each line with its level of indentation.
 
-    Each cell is labelled with its column heading, as in ``holders: 1``, and the row is wrapped at ``width``.
-    A row's first cell usually is a name and gets no label. It gets one if it starts with a digit, since a
-    bare number would be unclear.
+    A row's first cell is usually a name, and gets a label only if it starts with a digit.
     """
     names = [str(column.header).replace("-\n", "-").replace("\n", " ").strip() for column in table.columns]
     for row in zip(*(map(str, column.cells) for column in table.columns), strict=True):

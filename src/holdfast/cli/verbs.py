@@ -7,12 +7,14 @@ errors for mistakes on the command line.
 from __future__ import annotations
 
 import copy
+import inspect
 from collections.abc import Container, Mapping, Sequence
 from itertools import takewhile
 from typing import Any, ClassVar
 
 import click
 
+from .help_layout import HelpContext
 from .output import say
 from .parameters import CMD
 
@@ -43,6 +45,8 @@ class Verb(click.Command):
     ``holdfast run NAME ./backup --ttl 5``, is ``--ttl`` for holdfast or for ``./backup``? Only the options in
     `OPTIONS_ALLOWED_AFTER_CMD` are accepted there; they go to holdfast, with a notice.
     """
+
+    context_class = HelpContext
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not ctx.resilient_parsing:
@@ -160,9 +164,24 @@ class VerbGroup(click.Group):
     """A command with subcommands. Without a subcommand, it prints its help on stderr, and its exit code is 2."""
 
     command_class = Verb
+    context_class = HelpContext
 
     synonyms: ClassVar[Mapping[str, str]] = {}
     """Maps a word that a user might type to the subcommand to suggest, such as "unlock" to "evict"."""
+
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the help with the commands right after its first paragraph."""
+        summary, _, rest = inspect.cleandoc(self.help or "").partition("\n\n")
+        self.format_usage(ctx, formatter)
+        formatter.write_paragraph()
+        with formatter.indentation():
+            formatter.write_text(summary)
+        self.format_commands(ctx, formatter)
+        if rest:
+            formatter.write_paragraph()
+            with formatter.indentation():
+                formatter.write_text(rest)
+        click.Command.format_options(self, ctx, formatter)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not args and self.no_args_is_help and not ctx.resilient_parsing:

@@ -1,0 +1,66 @@
+"""Lays out help texts so that no line is wider than the terminal, and no word is broken."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import shutil
+import textwrap
+from collections.abc import Iterable, Iterator
+
+import click
+
+_HYPHEN = "\N{NON-BREAKING HYPHEN}"
+"""Stands for "-" while click wraps, since it would break ``--keep-going`` there."""
+
+_COMMENTED = re.compile(r"(.*\S)  +(# .*)")
+_TERM = re.compile(r" *\S+  +")
+_SHELL_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
+_OPTION = re.compile(rf"(?:--\S+|[|<>]) (?=[^-]){_SHELL_WORD.pattern}|{_SHELL_WORD.pattern}")
+
+
+class HelpLayout(click.HelpFormatter):
+    def write_text(self, text: str) -> None:
+        width = max(self.width, shutil.get_terminal_size().columns) - self.current_indent
+        paragraphs = (_fitted(one, width) for one in inspect.cleandoc(f"\n{text}").split("\n\n"))
+        super().write_text("\n\n".join(paragraphs).replace("-", _HYPHEN))
+
+    def write_dl(self, rows: Iterable[tuple[str, str]], col_max: int = 30, col_spacing: int = 2) -> None:
+        super().write_dl([(term, text.replace("-", _HYPHEN)) for term, text in rows], col_max, col_spacing)
+
+    def getvalue(self) -> str:
+        return super().getvalue().replace(_HYPHEN, "-")
+
+
+class HelpContext(click.Context):
+    formatter_class = HelpLayout
+
+
+def _fitted(paragraph: str, width: int) -> str:
+    """Wrap a paragraph that click would print as it is. Its indented lines are examples, or terms with meanings."""
+    mark, *lines = paragraph.split("\n")
+    if mark != "\b" or all(len(line) <= width for line in lines):
+        return paragraph
+    if not any(line.startswith(" ") for line in lines):
+        return "\n".join(lines)
+    return "\n".join([mark, *(part for line in lines for part in _wrapped(line, width))])
+
+
+def _wrapped(line: str, width: int) -> Iterator[str]:
+    if commented := _COMMENTED.fullmatch(line):
+        yield from _wrapped(commented[1], width)
+        line, hanging = f"      {commented[2]}", "      # "
+    elif term := _TERM.match(line):
+        hanging = " " * term.end()
+    elif line.startswith(" "):
+        part = " "
+        for word in _OPTION.findall(line):
+            if len(line) > width and len(f"{part} {word} \\") > width:
+                yield f"{part} \\"
+                part = "   "
+            part += f" {word}"
+        yield part
+        return
+    else:
+        hanging = ""
+    yield from textwrap.wrap(line, width, subsequent_indent=hanging, break_on_hyphens=False, break_long_words=False)
