@@ -1,8 +1,4 @@
-"""Input text as people and programs save it: UTF-8 and UTF-16, with or without a byte-order mark, and any line ends.
-
-Windows PowerShell writes UTF-16, and many editors and spreadsheets put a byte-order mark at the start of a file.
-Read as plain UTF-8, such a mark would become a part of the first line.
-"""
+"""Input text as people and programs save it: UTF-8 or UTF-16, with or without a byte-order mark, and any line ends."""
 
 from __future__ import annotations
 
@@ -93,11 +89,9 @@ def input_blocks(
 def checked_blocks(
     blocks: Iterable[list[bytes]], what: str, tell: Callable[[str], None], *, any_bytes: bool = False
 ) -> Iterator[list[bytes]]:
-    """Filter out empty lines from ``blocks``, which are batches of lines read from a user's input file. Warn about
-    suspicious lines, such as one that ends with a space.
+    """Yield ``blocks`` without empty lines, and ``tell`` one warning for each kind of doubtful line.
 
-    ``tell`` receives one warning for each kind of problem. ``what`` says what the lines contain, such as "key". Lines
-    that are not UTF-8 count as suspicious, unless ``any_bytes`` is set.
+    ``what`` names a line, as in "key". Lines that are not UTF-8 are doubtful, unless ``any_bytes`` is set.
     """
     told: set[str] = set()
     for block in blocks:
@@ -110,11 +104,7 @@ def checked_blocks(
 
 
 def _doubts(lines: list[bytes], any_bytes: bool) -> Iterator[tuple[bytes, str]]:
-    """Look for likely mistakes in ``lines``, a list that the user supplied, such as one key per line. Yield
-    ``(line, reason)`` for one example of each kind of mistake, such as a trailing space.
-
-    Unless ``any_bytes`` is true, invalid UTF-8 also counts as a mistake.
-    """
+    """Yield a line and a reason for each kind of likely mistake, such as a trailing space."""
     text = b"\n".join(lines) + b"\n"
     for blank, name in ((b" ", "a space"), (b"\t", "a tab")):
         if blank + b"\n" in text:
@@ -144,8 +134,7 @@ def _split(text: bytes, line_end: bytes) -> list[bytes]:
 def _utf8(stream: BufferedIOBase) -> Iterator[bytes]:
     """Yield the contents of a stream in UTF-8, without a byte-order mark at its start."""
     head = stream.read1(BLOCK_BYTES)
-    # Read only as much as is needed to detect the encoding. The program that writes to the stream may wait for a
-    # response to each line, so reading more could block forever.
+    # Read no more than the detection needs: the writer may wait for an answer to each line.
     while _undecided(head) and (more := stream.read1(BLOCK_BYTES)):
         head += more
     mark, encoding = _detect(head)
@@ -173,39 +162,27 @@ def _utf8(stream: BufferedIOBase) -> Iterator[bytes]:
 
 
 def _has_appended_utf8(text: str, *, is_end: bool) -> bool:
-    """Return whether a UTF-16 file seems to have UTF-8 lines appended. Some Windows shells cause that with ``>>``.
-
-    ``text`` is a chunk of the file, decoded as UTF-16. The keyword argument ``is_end`` is True for the last chunk.
-    """
-    # Look for UTF-8 line endings that were wrongly decoded as UTF-16. The bytes "\r\n" become U+0A0D. Any ASCII
-    # character followed by "\n" becomes one of U+0A00 to U+0A7F.
+    """Return whether a chunk of UTF-16 has UTF-8 lines appended, as by ``>>`` in some Windows shells."""
+    # Read as UTF-16, "\r\n" becomes U+0A0D, and any ASCII character before "\n" one of U+0A00 to U+0A7F.
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 
 
 def _undecided(head: bytes) -> bool:
-    """Return whether more input has to be read after the first bytes, ``head``, before the
-    text's encoding can be detected.
-    """
+    """Return whether detecting the encoding needs more bytes than ``head``."""
     if any(len(head) < len(mark) and mark.startswith(head) for mark, _ in _MARKS):
         return True
-    # UTF-16 is detected by the NUL byte next to a newline. So if the input may be UTF-16, wait for its first
-    # newline and one more byte.
+    # UTF-16 is detected by the NUL byte next to a newline, so wait for one and the byte after it.
     utf_16 = b"\0" in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return utf_16 and b"\n" not in head[:-1] and len(head) < _HEAD_BYTES
 
 
 def _detect(head: bytes) -> tuple[bytes, str]:
-    """Return the byte-order mark and the encoding of a text that starts with the bytes ``head``.
-
-    If the text has no byte-order mark, ``b""`` is returned in its place.
-    """
+    """Return the byte-order mark, or ``b""``, and the encoding of a text that starts with ``head``."""
     for mark, encoding in _MARKS:
-        # Accept a UTF-16 byte-order mark only if the input also has a NUL byte, as every UTF-16 newline does. Without
-        # that check, a file name that happens to start with the same bytes would be mistaken for UTF-16.
+        # A file name may start with the bytes of a mark, but has no NUL byte, as every UTF-16 newline does.
         if head.startswith(mark) and (encoding == "utf-8" or b"\0" in head):
             return mark, encoding
-    # Some Windows programs write UTF-16 without a byte-order mark. Detect that from the first newline, which has a
-    # NUL byte beside it in UTF-16.
+    # Some Windows programs write UTF-16 without a mark.
     newline = head.find(b"\n")
     if newline > 0 and newline % 2 == 0 and head[newline + 1 : newline + 2] == b"\0" and 0 in head[1:newline:2]:
         return b"", "utf-16-le"

@@ -12,37 +12,27 @@ from . import shipped
 
 
 def table_size(nodes: int) -> int:
-    """Return a good table size for Maglev hashing with this many nodes.
-
-    It is a prime of at least 65,537, and at least 100 times the number of nodes.
-    """
+    """Return a table size for Maglev: a prime of at least 65,537, and at least 100 times the number of nodes."""
     return next(size for size in range(max(65_537, 100 * nodes), 1 << 32) if is_prime(size))
 
 
 def capacity(nodes: int) -> int:
-    """Return a good ``capacity`` (the maximum number of nodes) for the AnchorHash algorithm, given the
-    current number of ``nodes``.
-
-    The result is twice that number, which leaves room to add nodes.
-    """
+    """Return a capacity for Anchor that leaves room for twice the nodes."""
     return 2 * nodes
 
 
 @dataclass(frozen=True, slots=True)
 class Algorithm:
-    """A consistent-hashing algorithm that the command `holdfast choose ring` can recommend.
+    """An algorithm that can be recommended. ``algorithm`` is its name in `placement.ALGORITHMS`.
 
-    The field ``algorithm`` is its name in `placement.ALGORITHMS`. Some algorithms are compatible with another program,
-    such as twemproxy: both map each key to the same node. The field ``places_as`` then names that program.
+    ``places_as`` names a program, such as twemproxy, that maps each key to the same node.
     """
 
     key: str
     title: str
     algorithm: str
     code: str
-    """A code sample that shows users how to set up this algorithm, such as ``HashRing(nodes)``. It may contain the
-    placeholders {table_size} and {capacity}.
-    """
+    """Sample code, which may have the placeholders {table_size} and {capacity}."""
     good_for: str
     ranges: bool = False
     places_as: str = ""
@@ -51,28 +41,17 @@ class Algorithm:
     note: str = ""
 
     def code_for(self, nodes: int) -> str:
-        """Return a Python snippet that shows users how to set up this consistent-hashing algorithm. ``nodes`` is the
-        size of their cluster, and determines the options in the snippet.
-        """
+        """Return the sample code with the options for this many nodes."""
         return self.code.format(table_size=table_size(nodes), capacity=capacity(nodes))
 
     @property
     def to_agree_on(self) -> int:
-        """A score for how many settings clients must agree on, so that they all hash a key to the same node.
-
-        - 0: only the node names.
-        - 1: the node names and their order.
-        - 2: the names, their order, and the maximum number of nodes, ``capacity``.
-        """
+        """What clients must agree on: 0 for the names of the nodes, 1 for their order too, 2 also for ``capacity``."""
         return 2 if self.capacity else int(ALGORITHMS[self.algorithm].ordered)
 
     @property
     def abilities(self) -> int:
-        """The number of optional features that this hashing algorithm has, from 0 to 3.
-
-        The features are: nodes can have weights; any node can be removed, not only the last one; and the keys that move
-        can be listed as ranges of hashes.
-        """
+        """How many of these it has: weights, the removal of any node, and plans by ranges of hashes."""
         kind = ALGORITHMS[self.algorithm]
         return sum((kind.weighted, kind.removes_any, self.ranges))
 
@@ -171,7 +150,7 @@ CANDIDATES = (
 
 
 class RingFigures(NamedTuple):
-    """The measured speed, memory use and balance of a consistent-hashing algorithm."""
+    """The measured speed, memory and balance of an algorithm."""
 
     one_ns: float
     batch_ns: float
@@ -181,21 +160,13 @@ class RingFigures(NamedTuple):
     excess: float | None
     """The load of the busiest node, divided by the load that it would have with a perfect algorithm."""
     moved: float | None
-    """How many keys move when a node is removed, divided by how many keys that node had. The
-    ideal is 1: no other keys move.
-    """
+    """The keys that move when a node is removed, divided by those that it had. The ideal is 1."""
     strays: float
-    """The fraction of key moves that were needless when the nodes changed. A move is needless if the key
-    went from one unchanged node to another.
-    """
+    """The fraction of the moves that went from one unchanged node to another."""
 
 
 def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
-    """Return holdfast's bundled benchmark results for consistent-hashing algorithms.
-
-    The benchmark was run at several cluster sizes. Pick the size closest to ``nodes``, and return it
-    with each algorithm's results.
-    """
+    """Return the measured number of nodes that is closest to ``nodes``, and each algorithm's figures for it."""
     tables = {int(one.title.split()[0].replace(",", "")): one for one in shipped.tables("placement", "All algorithms")}
     size = min(tables, key=lambda one: abs(math.log(one / nodes)))
     table, found = tables[size], dict[str, RingFigures]()
@@ -205,8 +176,7 @@ def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
             def figure(column: str, row: str = one.title) -> float | None:
                 return table.figure(row, column)
 
-            # The benchmark's "max / mean" column measures imbalance: 1.2 means that the busiest node had 20% more load
-            # than average. The column is empty if the benchmark used too few keys.
+            # The column is empty if the bench used too few keys.
             most = table.numbers(one.title, "max / mean")
             found[one.key] = RingFigures(
                 figure("get_node, hot, ns") or 0.0, figure("batch, cold, ns") or 0.0, figure("bytes / node") or 0.0,

@@ -1,13 +1,8 @@
-"""Ranks the candidates, such as lock engines, that the command `holdfast choose` could recommend.
+"""Ranks candidates: rules exclude some, and criteria rank the rest. No weighted score is computed.
 
-First, rules exclude the candidates that do not meet the user's requirements. Then criteria, such as speed, rank the
-rest in order of importance. No weighted score is computed.
-
-The first criterion splits the candidates into two groups: those that are about as good as the best one, and the others.
-The next criterion breaks the tie within the first group, and so on. The second group comes behind the first, and is
-ranked by the same procedure.
-
-As a result, a single criterion explains why each candidate is behind the winner.
+The first criterion splits the candidates into those about as good as the best, and the others. The next one breaks the
+tie in the first group, and so on. The second group follows, ranked in the same way. So a single criterion explains why
+each candidate is behind the winner.
 """
 
 from __future__ import annotations
@@ -20,18 +15,12 @@ from typing import Generic, TypeVar
 C = TypeVar("C")
 
 SAME = 1.5
-"""Benchmark results that differ by less than this factor count as equal. They are noisy, because they were
-measured on a shared machine.
-"""
+"""Figures that differ by less than this factor count as equal, since they were measured on a shared machine."""
 
 
 @dataclass(frozen=True)
 class Rule(Generic[C]):
-    """A user's requirement, used to rule out lock engines or hashing algorithms before one is recommended.
-
-    ``broken`` is a function that checks one engine or algorithm. It returns why the requirement is
-    not met, or None if it is.
-    """
+    """A requirement. ``broken`` returns why a candidate does not meet it, or None."""
 
     title: str
     broken: Callable[[C], str | None]
@@ -39,10 +28,10 @@ class Rule(Generic[C]):
 
 @dataclass(frozen=True)
 class Criterion(Generic[C]):
-    """A measure, such as latency, for ranking lock engines or hashing algorithms in order to recommend one."""
+    """A measure to rank by, such as latency."""
 
     title: str
-    # Returns a measurement, such as a lock engine's latency. None means "not measured", and ranks last.
+    # None means "not measured", and ranks last.
     figure: Callable[[C], float | None]
     # Formats a measurement for display.
     shown: Callable[[float], str]
@@ -52,19 +41,14 @@ class Criterion(Generic[C]):
     tolerance: float = 1.0
 
     def sort_key(self, candidate: C) -> float:
-        """Return a sort key that puts the best ``candidate`` first, for example the lock engine with the lowest
-        latency. Candidates that were not measured come last.
-        """
+        """Return a key that sorts the best candidate first."""
         figure = self.figure(candidate)
         if figure is None:
             return math.inf
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` scores close enough to ``best`` to count as a tie in a ranking.
-
-        For example, if ``self.tolerance`` is 1.5, a latency of 14 ms ties with one of 10 ms.
-        """
+        """Return whether ``candidate`` ties with ``best``: with a tolerance of 1.5, 14 ms ties with 10 ms."""
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:
             return figure is best_figure
@@ -73,20 +57,14 @@ class Criterion(Generic[C]):
         return worse <= better or larger <= self.tolerance * smaller
 
     def format_figure(self, candidate: C) -> str:
-        """Format a candidate's result on this criterion for display, such as the latency of a lock engine.
-
-        Return "not measured" if the result is unknown.
-        """
+        """Return the candidate's figure as text, or "not measured"."""
         figure = self.figure(candidate)
         return "not measured" if figure is None else self.shown(figure)
 
 
 @dataclass(frozen=True)
 class RankedCandidate(Generic[C]):
-    """One entry in a ranked list of lock engines or hashing algorithms to recommend to a user.
-
-    ``behind`` says why it lost to the winner, and is empty for the winner itself.
-    """
+    """A candidate in the ranking. ``behind`` says why it lost, and is empty for the winner."""
 
     candidate: C
     behind: str
@@ -94,9 +72,7 @@ class RankedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RefusedCandidate(Generic[C]):
-    """A lock engine or hashing algorithm that cannot be recommended to a user. ``reasons`` says which of the
-    user's requirements it fails.
-    """
+    """A candidate, and the requirements that it fails."""
 
     candidate: C
     reasons: tuple[str, ...]
@@ -104,11 +80,7 @@ class RefusedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RankedChoice(Generic[C]):
-    """The result of comparing several candidates, such as lock engines, in order to recommend one to a user.
-
-    ``ranked`` has those that meet the user's requirements, best first. ``refused`` has the others, nearest miss first.
-    ``criteria`` names what was compared, such as speed.
-    """
+    """The ``ranked`` candidates, best first; the ``refused``, nearest miss first; and the names of the criteria."""
 
     ranked: tuple[RankedCandidate[C], ...]
     refused: tuple[RefusedCandidate[C], ...]
@@ -116,24 +88,17 @@ class RankedChoice(Generic[C]):
 
     @property
     def best(self) -> C | None:
-        """The lock engine or hashing algorithm to recommend, or None if none meets the user's requirements."""
+        """The winner, or None if all are refused."""
         return self.ranked[0].candidate if self.ranked else None
 
     @property
     def runner_up(self) -> RankedCandidate[C] | None:
-        """The second-best lock engine or hashing algorithm to recommend, or None if fewer than two
-        meet the user's requirements.
-        """
+        """The second best, if there is one."""
         return self.ranked[1] if len(self.ranked) > 1 else None
 
 
 def choose(candidates: Sequence[C], rules: Sequence[Rule[C]], criteria: Sequence[Criterion[C]]) -> RankedChoice[C]:
-    """Rank ``candidates``, such as lock engines, in order to recommend one. Those that break one of
-    the ``rules`` are excluded.
-
-    ``criteria`` are the measures to rank by, most important first. Candidates that are equal in
-    all of them keep their order.
-    """
+    """Rank the candidates that break no rule. ``criteria`` has the most important first. Ties keep their order."""
     left: list[C] = []
     refused: list[RefusedCandidate[C]] = []
     for candidate in candidates:

@@ -1,9 +1,7 @@
-"""Describes the server setups that `holdfast choose lock` can recommend, such as a single Redis
-server or three etcd members.
+"""The deployments that `holdfast choose lock` can recommend, and what faults do to them.
 
-Each setup lists how it behaves under faults, in agreement with `docs/project/guarantees.md`. For each fault,
-the field ``tested_by`` names the test that injects it. Power failures are not tested: their outcome is deduced
-from what was written to disk.
+They agree with `docs/project/guarantees.md`, and ``tested_by`` names the test of each fault. Power failures are not
+tested: their outcome is deduced from what was written to disk.
 """
 
 from __future__ import annotations
@@ -14,11 +12,10 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 KEPT, FORGETS, STOPS = "kept", "may forget", "stops"
-"""The three possible outcomes when a lock service suffers a fault, such as a power failure.
+"""The outcomes of a fault.
 
-KEPT: all held locks, fencing tokens and stored values are intact. FORGETS: the newest changes may be lost. Two clients
-may then hold a lock for a moment, or a stored value may lack its last write. STOPS: no lock can be acquired until an
-operator has repaired the service.
+KEPT: all leases, tokens and cells are intact. FORGETS: the newest changes may be lost, so that two clients hold a lock
+for a moment, or a cell lacks its last write. STOPS: no lock can be acquired until an operator repairs it.
 """
 
 FAULTS = {
@@ -29,11 +26,7 @@ FAULTS = {
 
 
 class FaultOutcome(NamedTuple):
-    """A description of what a fault, such as a power failure, does to the locks in one kind of server setup.
-
-    ``kind`` is `KEPT` (nothing is lost), `FORGETS` (the latest changes may be lost) or `STOPS` (a person has to repair
-    the servers before any lock works).
-    """
+    """What a fault does to a deployment. ``kind`` is `KEPT`, `FORGETS` or `STOPS`."""
 
     kind: str
     explanation: str
@@ -43,21 +36,14 @@ class FaultOutcome(NamedTuple):
 SHORTEST_TTL_S = 1.0
 """The shortest advised lease. Any pause could end a shorter one: a garbage collection, a busy machine, a slow disk."""
 LONGEST_TTL_S = 15.0
-"""The longest lease TTL that holdfast recommends, in seconds. It is also the default TTL. A longer one gains nothing,
-and keeps a dead holder's lock blocked for longer.
-"""
+"""The longest advised lease, and the default. A longer one only keeps a dead holder's lock blocked for longer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """A way to run a lock service, such as a single Redis server or three etcd members. ``servers`` is
-    how many servers it needs.
+    """A way to run an engine on some ``servers``, such as three etcd members.
 
-    A dead holder's lock is freed when its lease expires. For a given TTL, that takes up to
-    ``claim_lasts_s(ttl_s)`` seconds.
-
-    Some services can also detect the death itself, within ``death_noticed_s`` seconds. For the
-    others, that field is None.
+    A dead holder's lock is free after ``claim_lasts_s(ttl_s)``, or after ``death_noticed_s`` if that is not None.
     """
 
     key: str
@@ -67,14 +53,9 @@ class Deployment:
     faults: Mapping[str, FaultOutcome]
     reach: str = "many"
     engine: str = ""
-    """The engine's name, such as "Redis", as it appears in the headings of the benchmark
-    report `docs/measured/locks.md`.
-    """
+    """The engine's name in the headings of `docs/measured/locks.md`."""
     setting_of: str = ""
-    """The ``key`` of the basic server setup of which this setup is a variant, or "" if it is not a variant.
-
-    The two differ only in configuration. For example, "Redis, syncing every write" is a variant of "redis".
-    """
+    """The ``key`` of the deployment from which this one differs only in its settings, or ""."""
     claim_lasts_s: Callable[[float], float] = lambda ttl_s: ttl_s
     shortest_ttl_s: float = SHORTEST_TTL_S
     death_noticed_s: float | None = None
@@ -91,47 +72,30 @@ class Deployment:
         return self.claim_lasts_s(self.shortest_ttl_s) if self.death_noticed_s is None else self.death_noticed_s
 
     def ttl_for(self, takeover_s: float) -> float:
-        """Return the longest lease TTL that frees a crashed client's lock within ``takeover_s``. Both are in seconds.
-
-        The result is at least ``self.shortest_ttl_s`` and at most `LONGEST_TTL_S`.
-        """
+        """Return the longest TTL that frees a dead holder's lock within ``takeover_s``, within the advised range."""
         if not self.servers or self.needs_death_detection(takeover_s):
-            # A short TTL would not help. Either the setup has no server, or no TTL is short enough. In both cases,
-            # crash detection frees the lock without waiting for the TTL.
+            # Without a server, or if no TTL is short enough, noticing the death frees the lock, whatever the TTL.
             return LONGEST_TTL_S
         steps = range(int(LONGEST_TTL_S * 4), 0, -1)
         fits = (step / 4 for step in steps if self.claim_lasts_s(step / 4) <= takeover_s + 1e-9)
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return True if leases expire too slowly to free a crashed client's lock within ``takeover_s`` seconds,
-        even with the shortest TTL.
-
-        Always return False for servers that cannot detect crashes.
-        """
+        """Return whether the engine can notice a death, and even the shortest TTL is too long for ``takeover_s``."""
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 
     def kind_after(self, fault: str) -> str:
-        """Return how this lock service copes with ``fault``, such as a server crash.
-
-        - `KEPT`: all locks stay intact.
-        - `FORGETS`: recent acquisitions and releases may be lost.
-        - `STOPS`: no lock can be acquired until someone repairs the service.
-        """
+        """Return `KEPT`, `FORGETS` or `STOPS`."""
         return self.faults[fault].kind
 
     @property
     def faults_survived(self) -> int:
-        """The number of fault types in `FAULTS` that this deployment of a lock service survives
-        without human intervention.
-        """
+        """How many of `FAULTS` it survives without an operator."""
         return sum(outcome.kind != STOPS for outcome in self.faults.values())
 
     @property
     def faults_without_loss(self) -> int:
-        """The number of entries in ``self.faults``, such as a restart or a power failure, in which the lock
-        service loses no locks or data.
-        """
+        """How many of its faults lose neither locks nor data."""
         return sum(outcome.kind == KEPT for outcome in self.faults.values())
 
 

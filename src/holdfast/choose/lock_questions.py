@@ -126,9 +126,7 @@ QUESTIONS = (
 
 @dataclass(frozen=True, slots=True)
 class LockAnswers:
-    """The user's requirements for a lock, with one field for each question that the command
-    `holdfast choose lock` asks.
-    """
+    """The answers to `holdfast choose lock`."""
 
     machines: str
     double: str
@@ -148,14 +146,10 @@ class LockAnswers:
 
     @property
     def must_be_right(self) -> bool:
-        """Whether the user needs strict mutual exclusion, because two simultaneous holders of
-        the lock would do real harm.
-        """
+        """Whether two holders at once would do real harm."""
         return self.double != "waste"
 
     @property
     def contended(self) -> bool:
-        """Whether several programs will compete for the lock at the same time, according to what the user told the
-        command `holdfast choose lock`.
-        """
+        """Whether several programs compete for the lock."""
         return self.contenders > 1

@@ -1,8 +1,4 @@
-"""Recommends how a process should acquire a lock that it uses repeatedly, for the command `holdfast choose lock`.
-
-The process can queue for the lock each time, or keep the lock between uses ("sticky"). The module also provides
-benchmark results for polling, to show why polling is not recommended.
-"""
+"""Recommends whether to queue for a lock each time or to keep it, and shows by figures why not to poll."""
 
 from __future__ import annotations
 
@@ -20,10 +16,9 @@ BATCH_MS = 5.0
 
 
 class LockingMode(Enum):
-    """How a process handles a lock that it needs again and again.
+    """How a process takes a lock again and again.
 
-    With QUEUE, it queues on the server for each use. With STICKY, it keeps the lock between uses until another process
-    wants it. BATCH is like STICKY, but the process may go on reusing the lock for 5 ms while others wait.
+    QUEUE queues for each use. STICKY keeps the lock until another process wants it, and BATCH for 5 ms beyond that.
     """
 
     QUEUE = ""
@@ -32,48 +27,31 @@ class LockingMode(Enum):
 
     @property
     def title(self) -> str:
-        """The text that `holdfast choose` prints for this way of using a lock.
-
-        For example, "sticky" stands for keeping the lock between uses instead of queueing each time.
-        """
+        """The name that is printed."""
         return {"QUEUE": "wait in the queue each time", "STICKY": "sticky", "BATCH": "sticky, in batches of 5 ms"}[
             self.name
         ]
 
 
 class ModeOnDeployment(NamedTuple):
-    """Benchmark results for one way of using a lock repeatedly, on one kind of lock server.
-
-    ``mode`` says whether the process releases the lock after each critical section, or keeps it for the next one.
-    Values that were not measured are None.
-    """
+    """The figures of one mode on one deployment. What was not measured is None."""
 
     mode: LockingMode
     pair_s: float | None
-    """The seconds that a process needs to acquire and release the lock again, if nobody
-    else has taken it in between.
-    """
+    """The time to acquire and release the lock again, if nobody has taken it in between."""
     turns_per_s: float | None
     longest_wait_s: float | None
 
 
 def may_be_sticky(answers: LockAnswers) -> bool:
-    """Return whether the user's requirements, ``answers``, allow a sticky lock. A process keeps such a lock after its
-    critical section, so that the next acquisition is faster.
-    """
     return answers.recipe == "lock" and answers.double != "token" and (answers.again == "same" or not answers.contended)
 
 
 def choose_mode(
     answers: LockAnswers, pair_s: float | None, turns_per_s: float | None, figures: LockFigures | None
 ) -> RankedChoice[ModeOnDeployment]:
-    """Recommend whether a process should release a lock after each use, or keep it for reuse. Return
-    the alternatives, best first.
-
-    ``answers`` are the user's requirements, and ``figures`` the benchmark results, if any.
-
-    ``pair_s`` is the time to acquire and release a free lock. ``turns_per_s`` is how often per second the lock can
-    change hands. Both include network latency.
+    """Rank the modes. ``pair_s`` is the time to acquire and release a free lock, and ``turns_per_s`` how often it can
+    change hands. Both include the network.
     """
     hold_s = answers.hold_ms / 1e3
     if figures is None:
@@ -93,10 +71,7 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return rules that exclude unsuitable lock settings, given the user's ``answers`` to a questionnaire.
-
-    For example, if the user wants a fair lock, one rule excludes settings that let a process jump the queue.
-    """
+    """Return the rules that the answers imply. A wish for fairness, say, excludes modes that jump the queue."""
 
     def recipe(one: ModeOnDeployment) -> str | None:
         return "only lock() can be sticky" if one.mode is not LockingMode.QUEUE and answers.recipe != "lock" else None
@@ -141,10 +116,7 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
-    """Return the performance metrics by which to compare lock configurations, most important first.
-
-    Which metrics matter depends on the user's ``answers`` to a questionnaire.
-    """
+    """Return the criteria for modes, the most important first."""
     again = Criterion[ModeOnDeployment]("time to take it again", lambda one: one.pair_s, duration, tolerance=SAME)
     turns = Criterion[ModeOnDeployment](
         "holders per second", lambda one: one.turns_per_s, number, more=True, tolerance=SAME
@@ -153,7 +125,7 @@ def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
 
 
 class WaitingFigures(NamedTuple):
-    """The measured costs of one strategy for waiting for a lock on Redis, such as polling."""
+    """The costs of one strategy of waiting on Redis, such as polling."""
 
     strategy: str
     waiters: int
@@ -163,7 +135,6 @@ class WaitingFigures(NamedTuple):
 
 
 def strategies() -> Iterator[WaitingFigures]:
-    """Yield the measured costs of each strategy for waiting for a lock, such as polling."""
     table = shipped.table("waiting", "Measured")
     most = max(int(name.partition(",")[0]) for name in table.rows)
     for name in table.rows:

@@ -1,8 +1,4 @@
-"""Recommends a server setup for locks, such as Redis or etcd, for the command `holdfast choose lock`.
-
-Setups that fail the user's requirements are excluded. The remaining ones are ranked by speed, ease of setup
-and behaviour under faults.
-"""
+"""Recommends a deployment for `holdfast choose lock`, by speed, ease of setup and behaviour under faults."""
 
 from __future__ import annotations
 
@@ -19,50 +15,34 @@ from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_st
 
 
 class LockCandidate(NamedTuple):
-    """A server setup that holdfast could recommend for a user's locks, such as a single Redis server.
-
-    The fields estimate its speed and setup effort. The speed fields are None if it was not benchmarked.
-    """
+    """A deployment with estimates of its speed, which are None if it was not measured, and of its setup."""
 
     deployment: Deployment
-    # The estimated time to acquire and release an uncontended lock, in seconds. It includes network round trips.
+    # The time to acquire and release a free lock, with round trips.
     pair_s: float | None
     quickest_s: float | None
-    """The best-case time to acquire and release a free lock, in seconds. It assumes that the process caches the lock
-    between uses (``sticky=True``), if the user's requirements allow that.
-    """
+    """The same for a sticky lock, if the answers allow one."""
     # How many times per second a busy lock can pass from one holder to the next.
     turns_per_s: float | None
     setup_steps: int
-    """A score for the user's setup effort. 0 means no work. 1 means reconfiguring a server that already runs. If new
-    servers are needed, the score is their number plus 1.
-    """
+    """0 for no work, 1 for changing a setting, and else the number of new servers plus 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class LockAdvice:
-    """A recommendation of which lock server a user should run, and how to use it. The command
-    `holdfast choose lock` prints it.
-    """
+    """Which deployment to run, and how to use it."""
 
     answers: LockAnswers
     measured: MeasuredLocks
     choice: RankedChoice[LockCandidate]
     mode: RankedChoice[ModeOnDeployment] | None
-    """The advice on how to use the recommended lock service: release the lock after each use, or keep it for reuse.
-
-    It is None if no service could be recommended.
-    """
+    """The ranking of modes on the recommended deployment, if there is one."""
     ttl_s: float | None
     warnings: tuple[str, ...] = field(default=())
 
 
 def candidates(answers: LockAnswers, measured: MeasuredLocks) -> list[LockCandidate]:
-    """Return all lock server setups, such as a single Redis server, each with an estimate of its speed for this user.
-
-    The estimate combines the lock benchmarks in ``measured`` with the user's ``answers`` about
-    their network and workload.
-    """
+    """Return all deployments, with their speed estimated for the user's network and workload."""
     found: list[LockCandidate] = []
     for one in DEPLOYMENTS:
         figures = measured.of(one.key)
@@ -83,7 +63,7 @@ def _setup_steps(one: Deployment, answers: LockAnswers) -> int:
 
 
 def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
-    """Return the requirements that a lock service must meet, given the user's answers to ``holdfast choose lock``."""
+    """Return the rules that the answers imply."""
 
     def of(title: str, broken: Callable[[Deployment], str | None]) -> Rule[LockCandidate]:
         return Rule(title, lambda candidate: broken(candidate.deployment))
@@ -154,9 +134,7 @@ MANY = 1000
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
-    """Return the criteria for ranking lock services, such as speed and ease of setup, most important first. Their order
-    depends on the user's ``answers`` to `holdfast choose lock`.
-    """
+    """Return the criteria for deployments, the most important first."""
     setup_steps = Criterion[LockCandidate]("to set up", lambda one: one.setup_steps, describe_setup)
     turns = Criterion[LockCandidate](
         f"holders per second, {answers.hold_ms:g} ms each", lambda one: one.turns_per_s, number, True, SAME
@@ -182,22 +160,13 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 
 
 def describe_setup(setup_steps: float) -> str:
-    """Turn a score for the effort of installing a lock service into a short label.
-
-    - 0 gives "nothing": there is nothing to install.
-    - 1 gives "a setting": an existing server must be reconfigured.
-    - Higher scores mean new servers: 2 gives "1 server", 3 gives "2 servers", and so on.
-    """
+    """Return ``setup_steps`` in words: "nothing", "a setting", "1 server" and so on."""
     servers = int(setup_steps) - 1
     return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
 
 
 def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
-    """Recommend which lock server a user should run, such as Redis or etcd, and which lock options to
-    use, such as the lease length.
-
-    ``answers`` are the user's requirements, and ``measured`` has the benchmark results.
-    """
+    """Recommend a deployment, a mode and a TTL."""
     choice = choose(candidates(answers, measured), rules(answers), criteria(answers))
     best = choice.best
     if best is None:
@@ -209,10 +178,7 @@ def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
 
 
 def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
-    """Return tips on how a user's lock servers can cope with the loss of a data centre.
-
-    ``answers`` are the user's requirements. ``best`` is the server setup that suits them best, or None if none does.
-    """
+    """Return advice on surviving the loss of a data centre. ``best`` is None if no deployment suits."""
     found: list[str] = []
     if answers.site_loss == "continue" and answers.sites != "3":
         found.append(

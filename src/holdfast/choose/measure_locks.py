@@ -1,6 +1,4 @@
-"""Benchmarks locks on an engine. `holdfast choose lock --measure` uses this code, and it also produced the benchmark
-results that come with holdfast.
-"""
+"""Measures locks on an engine, for `holdfast choose lock --measure` and for the shipped figures."""
 
 from __future__ import annotations
 
@@ -18,15 +16,9 @@ from .lock_figures import LockFigures
 from .takeover import takeover_s
 
 TTL_S = 2.0
-"""The lease length, in seconds, for the benchmark that kills a lock's holder and times how soon a waiter gets the lock.
-It is the shortest length that every engine supports.
-"""
+"""The TTL for measuring a takeover: the shortest that every engine supports."""
 SESSION_TTL_S = 1.75
-"""The lease length, in seconds, for benchmarking how soon ZooKeeper frees a killed holder's lock.
-
-A ZooKeeper lease's length is derived from the session timeout. This value results from the shortest timeout that a
-server with default settings allows.
-"""
+"""The same on ZooKeeper, where it follows from the shortest session timeout that a default server allows."""
 BATCH_S = 0.005
 WARM = 20
 
@@ -42,11 +34,7 @@ def measure(
     kills: int = 1,
     say: Say = lambda what: None,
 ) -> LockFigures:
-    """Measure how fast locks are on the servers at ``url``.
-
-    This takes some seconds and keeps the servers busy. The measured locks have a namespace of their own, so that no
-    other lock is touched.
-    """
+    """Measure locks at ``url``, in a namespace of their own. This keeps the engine busy for some seconds."""
     namespace = f"holdfast-choose-{os.getpid()}"
     say("one process alone")
     with connect(url, namespace=namespace, scope="machine") as client:
@@ -82,11 +70,7 @@ def measure(
 
 
 def with_session_ttl(url: str) -> str:
-    """Return the ZooKeeper URL with its ``ttl_s`` option set to a short time.
-
-    On ZooKeeper, this option sets the length of all leases. A short one speeds up the benchmark that measures how long
-    a lock stays taken after its holder has died.
-    """
+    """Return a ZooKeeper URL with a short ``ttl_s``, which sets all its leases and so shortens the takeover."""
     bare = "&".join(
         part
         for part in url.partition("?")[2].split("&")

@@ -29,16 +29,12 @@ from ..placement.hashing import Key
 from .algorithms import CANDIDATES, RingFigures, capacity, table_size
 
 ENOUGH = 10_000
-"""The minimum number of keys for timing a bulk lookup. If the user gives fewer keys, they are repeated."""
+"""Fewer keys than this are repeated to time a bulk lookup."""
 ROUNDS = 5
 SCORES = 20_000_000
-"""Limits the benchmark of rendezvous hashing, which computes a score for every pair of key and node. One timed run may
-compute this many scores. Without a limit, the benchmark could take minutes.
-"""
+"""The most scores, one for each key and node, in a run of rendezvous hashing, which could otherwise take minutes."""
 CHANGES = 4
-"""How many node removals the benchmark tries, to measure how many keys move. Each removal starts from a
-fresh copy of the hash ring.
-"""
+"""How many removals of a node are tried, each on a fresh copy."""
 
 PRESETS: Mapping[str, Callable[[Mapping[str, Node]], Placement]] = {
     "ketama-libmemcached": ketama_libmemcached,
@@ -49,10 +45,7 @@ PRESETS: Mapping[str, Callable[[Mapping[str, Node]], Placement]] = {
 
 
 def maker(key: str, nodes: Mapping[str, Node]) -> Callable[[], Placement]:
-    """Return a function that builds a key-to-node mapping (a `Placement`, such as a hash ring) for ``nodes``.
-
-    ``key`` is the name of the hashing algorithm, such as "maglev". The algorithm is used with its recommended options.
-    """
+    """Return a function that builds the algorithm ``key`` for ``nodes``, with its recommended options."""
     if key in PRESETS:
         return lambda: PRESETS[key](nodes)
     if key == "maglev":
@@ -70,13 +63,9 @@ def measure(
     places_as: str = "",
     say: Callable[[str], object] = lambda what: None,
 ) -> dict[str, RingFigures]:
-    """Benchmark consistent-hashing algorithms by distributing ``keys`` over ``nodes``. Return the speed, memory use and
-    balance of each algorithm.
+    """Return the figures of each algorithm that supports the nodes' weights. The default ``keys`` are integers.
 
-    If no keys are given, integers are used. Algorithms that do not support the nodes' weights are skipped.
-
-    Pass ``places_as="twemproxy"``, for example, to measure only the algorithms that map keys to the
-    same nodes as twemproxy does.
+    With ``places_as``, such as "twemproxy", only the algorithms that agree with that program are measured.
     """
     found: dict[str, RingFigures] = {}
     for one in CANDIDATES:
@@ -121,16 +110,11 @@ def _one_by_one(placement: Placement, keys: Sequence[Key]) -> None:
 
 
 def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> float:
-    """Measure how unevenly the hashing scheme ``placement`` spreads ``keys`` over its nodes.
-
-    For example, 1.2 means that the busiest node has 20% more load than an ideal scheme would give it.
-    """
+    """Return the load of the busiest node, divided by what an ideal algorithm would give it."""
     if sampled and isinstance(placement, HashRing):
-        # We want to know how evenly a hash ring spreads keys over its nodes. Random sample keys would only give an
-        # estimate, so compute each node's exact share of the ring instead.
+        # Exact shares are better than an estimate by sampled keys.
         return _busiest(balance(placement))
-    # Even an ideal hash function gives some nodes more keys than others, by chance. So compare the busiest node with
-    # the busiest one under a random assignment of the same number of keys.
+    # Even an ideal hash is uneven by chance, so compare with a random assignment of as many keys.
     weights = [node.weight for node in placement.nodes.values()]
     even = Counter(random.Random(5).choices(list(placement.nodes), weights, k=len(keys)))
     found = Counter(placement.locate(keys))
@@ -142,14 +126,7 @@ def _busiest(shares: Balance) -> float:
 
 
 def _changes(placement: Placement, keys: Sequence[Key]) -> tuple[float, float, float]:
-    """Measure the cost of removing a node from ``placement``, such as a hash ring, using the sample ``keys``.
-
-    Return three numbers:
-
-    - The median time of a removal, in milliseconds.
-    - How many keys moved, divided by how many the removed node had. The ideal is 1.
-    - The fraction of the moves that were needless, because the key's node was not removed. The ideal is 0.
-    """
+    """Remove nodes, and return the median time in milliseconds, and ``moved`` and ``strays`` of `RingFigures`."""
     if len(placement) < 2:
         return 0.0, 1.0, 0.0
     before = placement.locate(keys)

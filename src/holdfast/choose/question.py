@@ -1,8 +1,4 @@
-"""Defines the type of the questions that the command `holdfast choose` asks its user.
-
-Each question is defined once. Its command-line option, its interactive prompt and its documentation are
-generated from that definition.
-"""
+"""A question of `holdfast choose`. Its option, its prompt and its documentation come from one definition."""
 
 from __future__ import annotations
 
@@ -35,14 +31,11 @@ class Question:
 
     @property
     def flag(self) -> str:
-        """The name of the command-line option for this setting. For example, ``hold_ms`` becomes ``--hold-ms``."""
+        """The option, such as ``--hold-ms`` for ``hold_ms``."""
         return "--" + self.name.replace("_", "-")
 
     def parse(self, text: str) -> Any:
-        """Parse the text that a user entered as the answer to this question.
-
-        Raises `Misuse`, with a list of the valid answers, if the text is not one of them.
-        """
+        """Parse an answer. Raises `Misuse`, which lists the valid ones."""
         if not self.choices:
             return self._number(text)
         words = [word.strip() for word in text.split(",")] if self.multiple else [text.strip()]
@@ -62,9 +55,7 @@ class Question:
         return number
 
     def format(self, answer: Any) -> str:
-        """Convert the value of a questionnaire answer to the text that a user would type for it.
-        For example, 5.0 becomes "5".
-        """
+        """Return an answer as a user would type it: "5" for 5.0."""
         if self.multiple:
             return ",".join(one for one in self.choices if one in answer) or NOTHING
         return answer if isinstance(answer, str) else f"{answer:g}"
@@ -74,18 +65,12 @@ NOTHING = "nothing"
 
 
 def as_flags(questions: Iterable[Question], answers: Any) -> dict[str, str]:
-    """Convert a user's ``answers`` to a questionnaire into the equivalent command-line options, such
-    as ``{"--hold-ms": "5"}``.
-    """
+    """Return the answers as options, such as ``{"--hold-ms": "5"}``."""
     return {question.flag: question.format(getattr(answers, question.name)) for question in questions}
 
 
 def with_defaults(questions: Sequence[Question], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an answer to each of the questions of `holdfast choose`: the user's answer from
-    ``given``, or else the default.
-
-    Raises `Misuse` if a question without a default is not answered.
-    """
+    """Return the ``given`` answers and the defaults of the others. Raises `Misuse` if one has neither."""
     missing = [one for one in questions if one.default is None and one.name not in given]
     if missing:
         needed = (f"{one.flag} {'|'.join(one.choices) or 'N'} ({one.text})" for one in missing)

@@ -1,8 +1,4 @@
-"""Recommends a consistent-hashing algorithm, for the command `holdfast choose ring`.
-
-This module defines the questions that the command asks its user. The answers exclude some algorithms, and decide how
-the remaining ones are ranked.
-"""
+"""The questions of `holdfast choose ring`, and how their answers exclude and rank the algorithms."""
 
 from __future__ import annotations
 
@@ -115,16 +111,12 @@ QUESTIONS = (
 SAME = 1.1
 """Lookup times and memory that differ by less than this factor count as equal."""
 SAME_SHARES = 1.02
-"""When hashing algorithms are ranked by how evenly they spread keys, results within this factor of
-each other count as equal.
-"""
+"""Balances within this factor of each other count as equal."""
 
 
 @dataclass(frozen=True, slots=True)
 class RingAnswers:
-    """A user's requirements for a consistent-hashing algorithm. Each field is the answer to one
-    question in a questionnaire.
-    """
+    """The answers to `holdfast choose ring`."""
 
     nodes: int
     weights: str
@@ -142,21 +134,17 @@ class RingAnswers:
 
 
 class RingCandidate(NamedTuple):
-    """A consistent-hashing algorithm with its benchmark results, if any. These are compared to find the
-    best algorithm for a user.
-    """
+    """An algorithm with its figures, if there are any."""
 
     algorithm: Algorithm
     figures: RingFigures | None
     lookup_ns: float | None
-    """The nanoseconds per key to look up a node, or None if not measured. If the user plans to look up many keys per
-    call, this is the time for such bulk lookups.
-    """
+    """The time to look up one key, in bulk if the user will do so. None if it was not measured."""
 
 
 @dataclass(frozen=True, slots=True)
 class RingAdvice:
-    """The result of the command `holdfast choose ring`, which recommends a consistent-hashing algorithm."""
+    """The result of `holdfast choose ring`."""
 
     answers: RingAnswers
     choice: RankedChoice[RingCandidate]
@@ -167,9 +155,7 @@ class RingAdvice:
 
 
 class RingMeasured(NamedTuple):
-    """Benchmark results of the consistent-hashing algorithms for one number of nodes. ``source`` says which command
-    measured them, and on which machine.
-    """
+    """The figures of the algorithms for one number of nodes, and their ``source``."""
 
     nodes: int
     figures: Mapping[str, RingFigures]
@@ -177,9 +163,7 @@ class RingMeasured(NamedTuple):
 
 
 def advise(answers: RingAnswers, measured: RingMeasured) -> RingAdvice:
-    """Recommend a consistent-hashing algorithm, given the user's requirements in ``answers`` and the
-    benchmark results in ``measured``.
-    """
+    """Recommend an algorithm."""
     compatible = [one for one in CANDIDATES if answers.agree in OTHERS or not one.places_as]
     found: list[RingCandidate] = []
     for one in compatible:
@@ -196,9 +180,7 @@ def _lookup_ns(figures: RingFigures, answers: RingAnswers) -> float:
 
 
 def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
-    """Turn the user's answers to `holdfast choose ring` into rules that exclude unsuitable
-    consistent-hashing algorithms.
-    """
+    """Return the rules that the answers imply."""
 
     def compatible(one: RingCandidate) -> str | None:
         if answers.agree in OTHERS and one.algorithm.places_as != answers.agree:
@@ -274,10 +256,7 @@ OTHERS = {
 
 
 def criteria(answers: RingAnswers) -> list[Criterion[RingCandidate]]:
-    """Return the measures by which to rank consistent-hashing algorithms, most important first.
-
-    They depend on ``answers.prefer``: whether the user cares most about simplicity, even load, speed or memory.
-    """
+    """Return the criteria, the most important first by ``answers.prefer``."""
     agree = Criterion[RingCandidate](
         "what programs must agree on", lambda one: one.algorithm.to_agree_on, lambda number: AGREED[int(number)]
     )

@@ -1,7 +1,4 @@
-"""Measure how long it takes until another process gets the lock of a holder that was killed.
-
-The holder is a child process that is started for this measurement.
-"""
+"""Measures how soon a waiter gets the lock of a child process that is killed."""
 
 from __future__ import annotations
 
@@ -19,18 +16,12 @@ from ..lab.bench.worker import interrupts_held_back
 from ..sync import connect
 
 ASLEEP_S = 0.15
-"""The benchmark starts a client that waits for a lock, and kills the lock's holder this many seconds later. By then
-the waiter is in the queue.
-"""
+"""How long after the waiter's start the holder is killed. By then the waiter is in the queue."""
 PATIENCE_S = 120.0
 
 
 def takeover_s(url: str, *, ttl_s: float | None = None, namespace: str = "", name: str = "taken over") -> float:
-    """Kill a lock's holder, and return how many seconds pass until a waiting client gets the lock.
-
-    The keyword argument ``ttl_s`` sets the length of the holder's lease. It overrides a length given in ``url``.
-    Without either, the lease lasts 15 seconds.
-    """
+    """Kill a holder, and return the time until a waiter has its lock. ``ttl_s`` overrides the URL's, or else 15 s."""
     context = multiprocessing.get_context("spawn")
     connection, child_connection = context.Pipe()
     holder = context.Process(target=_hold, args=(url, ttl_s, namespace, name, child_connection), daemon=True)

@@ -1,6 +1,4 @@
-"""The subcommand ``holdfast bench``, which benchmarks strategies of waiting for a lock,
-such as queueing and polling.
-"""
+"""The verb ``holdfast bench``, which compares strategies of waiting for a lock."""
 
 from __future__ import annotations
 
@@ -65,7 +63,7 @@ def command() -> None: ...
 
 
 class NumberList(ParamType[list[int]]):
-    """A click parameter type for a comma-separated list of process counts, such as ``1,4,16``."""
+    """A list of numbers of processes, such as ``1,4,16``."""
 
     name = "numbers"
 
@@ -166,7 +164,7 @@ def waiting(
 
 
 def check_writable(path: str) -> None:
-    """Raise `OSError` if a file cannot be written. Call this before a long measurement whose result goes there."""
+    """Raise `OSError` if a file cannot be written, before a long measurement is wasted."""
     with open(path, "a", encoding="utf-8"):
         pass
 
@@ -214,7 +212,7 @@ def print_table(rows: Sequence[WaitingRow]) -> None:
 
 
 def results_table(rows: Sequence[WaitingRow]) -> Any:
-    """Return a table of benchmark results, with an empty row wherever the number of waiting processes changes."""
+    """Return a table with an empty row wherever the number of waiters changes."""
     from .tables import plain_table
 
     titles = [title for title, _ in COLUMNS]

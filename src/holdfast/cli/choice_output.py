@@ -12,7 +12,7 @@ C = TypeVar("C")
 
 
 def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], title: Callable[[C], str]) -> None:
-    """Print why a lock engine or hashing algorithm is being recommended to the user, and name the runner-up."""
+    """Print the reasons for the recommendation, and name the runner-up."""
     best = choice.best
     assert best is not None
     others = len(choice.ranked) - 1
@@ -29,9 +29,7 @@ def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], titl
 
 
 def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Print the lock engines or hashing algorithms that cannot be recommended, each with the user's
-    requirements that it fails.
-    """
+    """Print each refused candidate with the requirements that it fails."""
     if choice.refused:
         show_text("\nRuled out:")
         for one in choice.refused:
@@ -39,9 +37,7 @@ def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
 
 
 def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Tell the user that no lock engine or hashing algorithm meets all their requirements, and
-    list those that come closest.
-    """
+    """Say that nothing meets all requirements, and list what comes closest."""
     show_text("Nothing meets all requirements. The closest:")
     fewest = len(choice.refused[0].reasons)
     for one in choice.refused:
@@ -51,18 +47,14 @@ def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> Non
 
 
 def show_answers(flags: dict[str, str]) -> None:
-    """Print the user's answers to `holdfast choose` as command-line flags, which reproduce the same recommendation."""
+    """Print the answers as flags that give the same recommendation."""
     show_text("\n" + printable("Answers: " + " ".join(f"{flag} {value}" for flag, value in flags.items())))
 
 
 def choice_as_dict(
     choice: RankedChoice[C], key: Callable[[C], str], about: Callable[[C], dict[str, Any]]
 ) -> dict[str, Any]:
-    """Convert ``choice``, a ranking of lock engines or hashing algorithms, to a dictionary for JSON output.
-
-    The function ``key`` returns the name of one ranked item. The function ``about`` returns its other JSON
-    fields, such as its speed.
-    """
+    """Return a ranking for JSON. ``key`` gives a candidate's name, and ``about`` its other fields."""
 
     def refused(one: RefusedCandidate[C]) -> dict[str, Any]:
         return {"key": key(one.candidate), "reasons": list(one.reasons), **about(one.candidate)}

@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast choose``, which recommends a lock engine or a consistent-hashing algorithm."""
+"""The verb ``holdfast choose``, which recommends an engine or a placement algorithm."""
 
 from __future__ import annotations
 
@@ -114,11 +114,9 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark the lock engine at the URL ``engine`` for `holdfast choose`. Without a URL, benchmark a
-    temporary SQLite database.
+    """Measure ``engine``, or a temporary SQLite file.
 
-    ``measured`` holds earlier benchmark results; return a copy with the new timings. ``answers`` describes the user's
-    setup; return a copy that lists the engine among the servers that the user already runs.
+    Return ``measured`` with the new figures, and ``answers`` with the engine among those that already run.
     """
     from ..choose.measure_locks import measure
 
@@ -132,11 +130,7 @@ def _measured_locks(
 
 
 def deployments_of(url: str) -> tuple[str, ...]:
-    """Return the names of the server setups that ``url`` may refer to, the most likely first.
-
-    There can be several, because a URL does not tell everything. For example, a Redis server may or may
-    not sync every write to disk.
-    """
+    """Return the deployments that ``url`` may be, the likeliest first. It does not tell, say, whether Redis syncs."""
     scheme = url.partition(":")[0]
     kind, _, deployment = scheme.partition("+")
     if deployment:
@@ -193,10 +187,7 @@ MOST_MEASURED = 20_000
 
 
 def nodes_of(text: str) -> Mapping[str, Node]:
-    """Return the nodes from the option ``--nodes``: a file, a list of names, or a number.
-
-    For a number, the nodes get made-up names.
-    """
+    """Return the nodes of ``--nodes``: a file, a list of names, or a number, for which names are made up."""
     if not text.isdecimal():
         return load(text).nodes
     try:
@@ -207,12 +198,7 @@ def nodes_of(text: str) -> Mapping[str, Node]:
 
 
 def answers_from(nodes: Mapping[str, Node]) -> dict[str, str]:
-    """Prefill the questionnaire for choosing a consistent-hashing algorithm, from the user's
-    list of servers, ``nodes``.
-
-    The result contains ``"weights": "yes"`` if the servers have different weights, and
-    ``"zones": "yes"`` if any server has a zone.
-    """
+    """Return the answers that the nodes imply: "weights" if theirs differ, and "zones" if any has one."""
     weights, zones = {node.weight for node in nodes.values()}, {node.zone for node in nodes.values()}
     return {**({"weights": "yes"} if len(weights) > 1 else {}), **({"zones": "yes"} if zones - {None} else {})}
 

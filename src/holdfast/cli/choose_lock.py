@@ -27,7 +27,7 @@ def title(one: LockCandidate) -> str:
 
 
 def show(advice: LockAdvice) -> None:
-    """Print which lock server the user should run and why, with example code and a comparison of the alternatives."""
+    """Print the recommendation with its reasons, sample code and alternatives."""
     choice = advice.choice
     if choice.best is None or advice.mode is None or advice.mode.best is None:
         show_nothing_left(choice, title)
@@ -50,15 +50,12 @@ def show(advice: LockAdvice) -> None:
 
 
 def show_notes(notes: Iterable[str]) -> None:
-    """Print each non-empty string in ``notes`` on a new line that starts with "Note:"."""
     for note in filter(None, notes):
         show_text(f"Note: {note}")
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
-    """Return sample Python code that shows a user how to connect to a lock server and create a
-    lock with the given settings.
-    """
+    """Return sample code that connects and makes the recommended lock."""
     url = best.url
     if best.servers and best.needs_death_detection(advice.answers.takeover_s):
         url += "?ends_with_connection=true"
@@ -66,16 +63,13 @@ def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
               "partitions": 'hf.partitions("name", count=64'}[advice.answers.recipe]  # fmt: skip
     ttl = f", ttl_s={advice.ttl_s:g}"
     if best.key == "zookeeper":
-        # On ZooKeeper, put the TTL into the URL. It then applies to all locks of the client, so they can
-        # share one ZooKeeper session.
+        # On ZooKeeper, a TTL in the URL lets all locks of the client share one session.
         url, ttl = f"{url}?ttl_s={advice.ttl_s:g}", ""
     return f'hf = holdfast.connect("{url}")\n{recipe}{ttl}{mode.value and f", {mode.value}"})'
 
 
 def side_by_side(advice: LockAdvice) -> Any:
-    """Return a table that compares the lock servers recommended in ``advice``, by setup effort,
-    speed and fault tolerance.
-    """
+    """Return a table that compares the deployments by setup, speed and faults."""
     from .tables import plain_table
 
     speeds = ("free lock", "holders/s")
@@ -95,20 +89,14 @@ def side_by_side(advice: LockAdvice) -> Any:
 
 
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
-    """Return how long a lock stays blocked after its holder crashes, as a text such as ``≤ 15 s``.
-
-    Normally that is the time until the lease expires. If the lock server is set up to detect
-    crashes, it is the detection time.
-    """
+    """Return how long a dead holder blocks a lock, as in ``≤ 15 s``: until its lease ends, or its death is noticed."""
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
     return f"≤ {one.claim_lasts_s(ttl_s):g} s"
 
 
 def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
-    """Print a speed comparison of the ways to acquire a lock, such as queueing and polling. The
-    recommended way comes first.
-    """
+    """Print the speed of each way to acquire a lock, the recommended one first."""
     show_text("\nHow to take the lock:")
     for index, placed in enumerate(mode.ranked):
         one = placed.candidate
@@ -132,10 +120,7 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
 
 
 def show_others(best: Deployment) -> None:
-    """Print benchmark results that compare holdfast's lock with other libraries' locks.
-
-    ``best`` selects the engine, such as Redis, whose results are shown.
-    """
+    """Print how other libraries' locks compare on the engine of ``best``."""
     table = shipped.table("locks", best.engine, BENCHMARK_TABLE_HEADING)
     figures: list[str] = []
     for name in table.rows:
@@ -156,7 +141,6 @@ def show_sources(advice: LockAdvice) -> None:
 
 
 def print_json(advice: LockAdvice) -> None:
-    """Print as JSON which lock server and which kind of lock `holdfast choose lock` recommends."""
 
     def about(one: LockCandidate) -> dict[str, Any]:
         return {

@@ -18,9 +18,7 @@ def title(one: RingCandidate) -> str:
 
 
 def show(advice: RingAdvice) -> None:
-    """Print the result of `holdfast choose ring`: the recommended consistent-hashing algorithm, the reasons for it, and
-    a comparison of all algorithms considered.
-    """
+    """Print the recommended algorithm, the reasons, and a comparison with the others."""
     best = advice.choice.best
     if best is None:
         show_nothing_left(advice.choice, title)
@@ -38,7 +36,7 @@ def show(advice: RingAdvice) -> None:
 
 
 def side_by_side(advice: RingAdvice) -> Any:
-    """Return a table that compares the suitable hashing algorithms by speed, memory use and evenness of load."""
+    """Return a table that compares the suitable algorithms by speed, memory and balance."""
     from .tables import plain_table
 
     head = ["", "one, ns", "in a batch, ns", "bytes/node", "build ms", "change ms", "busiest", "moved", "needlessly"]
@@ -56,7 +54,6 @@ def side_by_side(advice: RingAdvice) -> Any:
 
 
 def print_json(advice: RingAdvice) -> None:
-    """Print ``advice``, the recommendation of a consistent-hashing algorithm, as JSON."""
 
     def about(one: RingCandidate) -> dict[str, Any]:
         return {

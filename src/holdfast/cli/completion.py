@@ -49,9 +49,7 @@ class _Bash(BashComplete):
 
 
 class _WholeWord(ShellComplete):
-    """A tab completer that returns ``--option=value`` instead of just ``value``. Some shells need this, because they
-    replace the whole word with the completion.
-    """
+    """Completes to ``--option=value``, for shells that replace the whole word."""
 
     def get_completions(self, args: list[str], incomplete: str) -> list[CompletionItem]:
         found = super().get_completions(args, incomplete)

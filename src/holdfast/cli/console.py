@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast console``, which serves a web page with the live status of locks and elections."""
+"""The verb ``holdfast console``, which serves the status as a live web page."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""The subcommand ``holdfast demo``. It runs a batch job, kills one worker and pauses another, and reports whether
-the results are still right.
-"""
+"""The verb ``holdfast demo``, which runs a job, kills one worker, pauses another, and checks the results."""
 
 from __future__ import annotations
 
@@ -78,24 +76,17 @@ def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
 
 
 def print_event(seconds: float, recorded: int, what: str) -> None:
-    """Print a progress line for ``holdfast demo``, a batch job that hashes files while faults are injected.
-
-    ``what`` is the event, such as a worker being killed. ``recorded`` is the number of files hashed so far.
-    """
+    """Print a line on the event ``what``. ``recorded`` is the number of files done so far."""
     click.echo(f"{seconds:5.1f} s  {recorded:6,} files done  {what}")
     sys.stdout.flush()
 
 
 def print_nothing(seconds: float, recorded: int, what: str) -> None:
-    """Ignore a progress event. This callback is used with JSON output, where all events are
-    printed together at the end.
-    """
+    """Ignore an event: with --json, all are printed at the end."""
 
 
 def print_report(report: demo.DemoReport) -> None:
-    """Print the outcome of ``holdfast demo``, which runs a batch job while killing and pausing its workers. Show what
-    each worker did, and whether the job's results are correct.
-    """
+    """Print what each worker did, and whether the results are right."""
     from .tables import plain_table
 
     counted = ("recorded", "taken over", "refused")
@@ -120,11 +111,6 @@ def print_report(report: demo.DemoReport) -> None:
 
 
 def killed_recorded(report: demo.DemoReport) -> int:
-    """Return how many files one worker had finished when `holdfast demo` killed it. The demo runs a batch job in which
-    several workers process files.
-
-    The killed worker could not report its count. So this is the total of finished files, minus the
-    counts of the other workers.
-    """
+    """Return how many files the killed worker had finished. It could not tell, so this is what the others leave."""
     others: list[dict[str, Any]] = [one for number, one in report.workers.items() if number != demo.KILLED]
     return report.recorded - sum(int(one.get("done", 0)) for one in others)

@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast doctor``, which checks whether an engine such as Redis is configured safely for locks."""
+"""The verb ``holdfast doctor``, which checks whether an engine's settings are safe for locks."""
 
 from __future__ import annotations
 
@@ -129,11 +129,7 @@ def command(
 
 
 def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
-    """Check the servers of the key-value stores called ``names``, and return the results of
-    all checks, passed or failed.
-
-    ``engine`` is the service that keeps each store's list of servers. Nothing is modified.
-    """
+    """Check the nodes of the stores called ``names``, and return all findings. Nothing is modified."""
     if not names:
         return []
     from ..store.client.admin import StoreAdmin
@@ -147,11 +143,7 @@ def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
 
 
 def accepted(findings: Sequence[Finding], checks: Sequence[str]) -> list[Finding]:
-    """Return the results of the checks of `holdfast doctor`, with the problems that the user has accepted
-    downgraded to the severity "note".
-
-    ``checks`` are the names that were passed to ``--accept``. Raises `Misuse` for an unknown name.
-    """
+    """Return the findings, with those named by ``--accept`` lowered to notes. Raises `Misuse` for an unknown name."""
     known = sorted({finding.check for finding in findings})
     if missing := set(checks).difference(known):
         raise Misuse(f"--accept: no check is called {', '.join(sorted(missing))}; the checks are {', '.join(known)}")

@@ -18,11 +18,7 @@ COLOURS = {"unsafe": "red", "risky": "yellow", "unknown": "magenta", "note": "cy
 
 
 def print_report(report: DoctorReport, everything: bool) -> None:
-    """Print the report of ``holdfast doctor``, which checks a lock server for settings that could break its locks.
-    Unsafe settings come first.
-
-    With ``everything``, also print the checks that passed, and all server settings.
-    """
+    """Print the findings, the worst first. With ``everything``, also print what is fine, and all settings."""
     several = len([node for node in report.facts.nodes if node.says]) > 1
     for finding in report.findings:
         if finding.severity == "fine" and not everything:
@@ -46,9 +42,7 @@ def print_report(report: DoctorReport, everything: bool) -> None:
 
 
 def measured(report: DoctorReport) -> list[str]:
-    """Return the lines of the `holdfast doctor` report that show the measured round-trip times and clock offsets, and
-    the suggested lease length.
-    """
+    """Return the lines on round trips, clock offsets and the suggested TTL."""
     lines: list[str] = []
     for label, samples in (
         ("round trip", trips(report.facts)),
@@ -73,11 +67,7 @@ def measured(report: DoctorReport) -> list[str]:
 
 
 def settings(facts: EngineFacts) -> list[tuple[str, str, str]]:
-    """Return a ``(server, setting, value)`` tuple for each server setting that ``holdfast doctor``
-    has collected in ``facts``.
-
-    If a setting could not be read, its value says why.
-    """
+    """Return ``(server, setting, value)`` for each setting. The value of an unreadable one says why."""
     found = [("all", name, value) for name, value in facts.says.items()]
     for node in facts.nodes:
         found += [(node.where, name, value) for name, value in node.says.items()]
@@ -86,15 +76,12 @@ def settings(facts: EngineFacts) -> list[tuple[str, str, str]]:
 
 
 def verdict(findings: Sequence[Finding]) -> str:
-    """Summarize the problems found in a lock server's configuration, as a text such as ``2 unsafe, 1 risky``."""
+    """Return a summary such as ``2 unsafe, 1 risky``."""
     counts = {one: sum(finding.severity == one for finding in findings) for one in SEVERITIES}
     words: dict[Severity, str] = {"unsafe": "unsafe", "risky": "risky", "unknown": "could not be read"}
     return (
         ", ".join(f"{counts[one]} {word}" for one, word in words.items() if counts[one]) or "nothing unsafe was found"
     )
-
-
-# The following functions prepare the machine-readable (JSON) form of the report.
 
 
 def trips(facts: EngineFacts) -> list[float]:
@@ -103,16 +90,12 @@ def trips(facts: EngineFacts) -> list[float]:
 
 
 def pairs(facts: EngineFacts) -> list[float]:
-    """Return the measured durations, in seconds, of pairs of requests that simulate acquiring and releasing a lock.
-
-    ``facts`` is what ``holdfast doctor`` found out about the servers. The measurements of all
-    servers are combined in one list.
-    """
+    """Return the seconds that each simulated acquire and release took, on all servers."""
     return [took_s for node in facts.nodes for took_s in node.pairs_s]
 
 
 def as_document(report: DoctorReport, url: str) -> dict[str, Any]:
-    """Convert the report of ``holdfast doctor`` on the engine at ``url`` to the dict that ``--json`` prints."""
+    """Return the report as ``--json`` prints it."""
     facts = report.facts
     return {
         "url": url,
@@ -132,9 +115,6 @@ def as_document(report: DoctorReport, url: str) -> dict[str, Any]:
 
 
 def of_machine(report: DoctorReport) -> dict[str, Any]:
-    """Return the "machine" section of ``holdfast doctor --json``: this machine's measured pauses,
-    clock state and CPU throttling.
-    """
     found = report.machine
     return {
         "pauses": {name: rounded(value) for name, value in found.pauses._asdict().items()},
@@ -148,9 +128,6 @@ def of_machine(report: DoctorReport) -> dict[str, Any]:
 
 
 def of_node(node: NodeFacts) -> dict[str, Any]:
-    """Return what ``holdfast doctor`` found out about one server, for the JSON report. This includes its settings, its
-    clock offset and its response times.
-    """
     return {
         "where": node.where,
         "trouble": node.trouble or None,
@@ -163,9 +140,7 @@ def of_node(node: NodeFacts) -> dict[str, Any]:
 
 
 def spread(samples: Sequence[float]) -> dict[str, Any] | None:
-    """Summarize durations in seconds as a dictionary with their count, median and 99th percentile. Return
-    None if ``samples`` is empty.
-    """
+    """Return the count, median and 99th percentile of durations in seconds, or None if there are none."""
     if not samples:
         return None
     return {

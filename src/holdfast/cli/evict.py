@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast evict``, which takes locks away from processes that hang."""
+"""The verb ``holdfast evict``, which takes locks away from processes that hang."""
 
 from __future__ import annotations
 
@@ -29,9 +29,7 @@ Exit code: 1 if nobody holds the lock.
 """
 
 KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partition")
-"""The usual kinds of objects that a holder can be evicted from. `holdfast status` and `holdfast watch` show the kind
-before the name, as in ``election:nightly``.
-"""
+"""The usual kinds of turnstiles, which `holdfast status` shows before the name."""
 
 
 @click.command("evict", cls=Verb, help=HELP)
@@ -77,10 +75,6 @@ def command(client: Client, name: str, kind: str, token: int | None, include_wai
 
 
 def hint(name: str) -> str:
-    """Return a correction to append to an error message if the user typed ``election:nightly`` instead of
-    ``nightly --kind election``.
-
-    Return '' if ``name`` has no prefix such as ``election:``.
-    """
+    """Return advice for a user who typed ``election:nightly`` for ``nightly --kind election``, or else ""."""
     kind, colon, rest = name.partition(":")
     return f"; for {name}, write: holdfast evict {rest} --kind {kind}" if colon and kind in KINDS else ""

@@ -1,4 +1,4 @@
-"""Formats durations, timestamps and users' binary data as short, readable text for command-line output."""
+"""Durations, times and payloads as short text."""
 
 from __future__ import annotations
 
@@ -20,24 +20,17 @@ def span(seconds: float) -> str:
 
 
 def exact(seconds: float) -> str:
-    """Format a duration, precisely if it is under a minute (``3 ms``, ``2.07 s``), and
-    otherwise rounded (``3 min 12 s``).
-    """
+    """Format a duration like `span`, but precisely if it is under a minute: ``3 ms``, ``2.07 s``."""
     return duration(seconds) if seconds < 60 else span(seconds)
 
 
 def clock(at: float, *, date: bool = False, millis: bool = False) -> str:
-    """Format the Unix time ``at`` as a local time of day, such as ``14:05:09``.
-
-    With ``date=True``, the date is put in front. With ``millis=True``, milliseconds are appended.
-    """
+    """Format a Unix time as a local time such as ``14:05:09``."""
     text = time.strftime("%Y-%m-%d %H:%M:%S" if date else "%H:%M:%S", time.localtime(at))
     return f"{text}.{int(at % 1 * 1000):03}" if millis else text
 
 
 def short(payload: bytes, most: int = 40) -> str:
-    """Decode a user's binary data ``payload`` for display, and shorten it to ``most`` characters. Line breaks and other
-    unprintable characters are replaced.
-    """
+    """Return ``payload`` as printable text of at most ``most`` characters."""
     text = printable(payload[: 4 * most].decode(errors="replace"))
     return text if len(text) <= most else text[: most - 1] + "\N{HORIZONTAL ELLIPSIS}"

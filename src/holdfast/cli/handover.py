@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast handover``, which asks the leader of an election to resign in favour of another machine."""
+"""The verb ``holdfast handover``, which asks a leader to resign in favour of another machine."""
 
 from __future__ import annotations
 

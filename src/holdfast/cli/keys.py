@@ -1,6 +1,4 @@
-"""Code that the subcommands ``holdfast place`` and ``holdfast plan`` share. It reads keys from stdin, and defines the
-options that select a consistent-hashing algorithm.
-"""
+"""What ``holdfast place`` and ``holdfast plan`` share: keys from stdin, and the options of a placement."""
 
 from __future__ import annotations
 
@@ -18,20 +16,13 @@ from .streams import has_input, is_terminal
 
 
 def stdin_keys() -> Iterator[list[bytes]]:
-    """Read keys from stdin, one per line, and yield them in batches. Yield nothing if stdin is a terminal.
-
-    Empty lines are skipped. A warning is printed on stderr for keys that look like mistakes, such as those with
-    quotes or a trailing space.
-    """
+    """Yield lists of the keys on stdin, unless it is a terminal. Skip empty lines, and warn of doubtful ones."""
     if has_input():
         yield from checked_blocks(input_blocks(cast(BufferedReader, sys.stdin.buffer)), "key", say)
 
 
 def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the consistent-hashing options ``--algorithm``, ``--points`` and ``--hash`` to a click command.
-
-    They override the same settings in the user's file of servers.
-    """
+    """Add ``--algorithm``, ``--points`` and ``--hash``, which override the nodes file."""
     for option in (
         click.option(
             "--hash",
@@ -58,9 +49,7 @@ def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def check_separators(names: Iterable[str]) -> None:
-    """Raise `Misuse` if any of ``names`` contains a tab or a newline, which would break the
-    command's tab-separated output.
-    """
+    """Raise `Misuse` if a name has a tab or a newline, which would break the output."""
     for name in names:
         if "\t" in name or "\n" in name:
             raise Misuse(
@@ -69,9 +58,7 @@ def check_separators(names: Iterable[str]) -> None:
 
 
 def for_output(texts: Iterable[bytes]) -> list[bytes]:
-    """Prepare keys or server names for printing. If stdout is a terminal, replace their control characters and hide
-    passwords in URLs. Otherwise return them unchanged.
-    """
+    """Return keys or names for stdout. For a terminal, control characters are replaced and passwords hidden."""
     if is_terminal(sys.stdout):
         return [printable(text.decode(errors="replace")).encode() for text in texts]
     return list(texts)

@@ -1,6 +1,4 @@
-"""The entry point of the ``holdfast`` command. It runs the requested subcommand, and turns errors into
-one-line messages and exit codes.
-"""
+"""The entry point of the command. It runs a verb, and turns errors into one line and an exit code."""
 
 from __future__ import annotations
 
@@ -55,9 +53,7 @@ SYNONYMS = {
     "choose": "recommend advise",
     "store": "data kv cluster",
 }
-"""For each subcommand, other words that a user might type for it, such as "unlock" for "evict". They are used to
-suggest the right subcommand.
-"""
+"""Words that a user might type for each verb. They lead to a suggestion."""
 
 HELP = """\
 Locks and shared work for services on one or many machines.
@@ -80,10 +76,7 @@ Exit codes:
 
 
 class LazyCommands(VerbGroup):
-    """The group of all subcommands, such as ``status``.
-
-    The module of a subcommand is imported only when it is used, so that the command line starts quickly.
-    """
+    """The group of all verbs. Each is imported only when it is used, so that the command starts quickly."""
 
     synonyms: ClassVar[Mapping[str, str]] = {name: verb for verb, names in SYNONYMS.items() for name in names.split()}
 
@@ -113,10 +106,7 @@ def holdfast() -> None: ...
 
 
 def run() -> None:
-    """Run the ``holdfast`` command with the arguments in ``sys.argv``, and then exit.
-
-    An error is printed as a single line, and determines the exit code.
-    """
+    """Run the command with ``sys.argv``, and exit."""
     _prepare()
     try:
         sys.exit(holdfast.main(prog_name="holdfast", standalone_mode=False))

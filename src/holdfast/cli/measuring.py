@@ -1,6 +1,4 @@
-"""Helpers for the lock benchmarks of ``holdfast bench`` and ``holdfast choose``. They prepare the engine to be
-measured, and describe the machine that runs the benchmark.
-"""
+"""What ``holdfast bench`` and ``holdfast choose`` share for measuring an engine."""
 
 from __future__ import annotations
 
@@ -21,11 +19,10 @@ from .output import say
 
 @contextlib.contextmanager
 def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
-    """Prepare the lock engine for a benchmark, and yield its URL and its name. If ``url`` is None, use an
-    SQLite file in a temporary folder.
+    """Yield the URL and the name of the engine, by default an SQLite file in a temporary folder.
 
-    The engine is pinged first, so that a wrong URL is reported before any benchmark process starts. Inside the ``with``
-    block, SIGTERM and SIGHUP stop the benchmark processes, as Ctrl-C does.
+    It is pinged first, so that a wrong URL is reported before any process starts. In the block, SIGTERM and SIGHUP stop
+    the measuring processes, as Ctrl-C does.
     """
 
     def end(signum: int, frame: object) -> None:
@@ -46,6 +43,6 @@ def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
 
 
 def machine() -> str:
-    """Return a caption for benchmark results: the Python version, operating system, number of CPUs and today's date."""
+    """Return a caption with the Python version, the system, the number of CPUs and the date."""
     system = f"{platform.system()} {platform.machine()}"
     return f"Python {platform.python_version()}, {system}, {os.cpu_count()} cores, {time.strftime('%Y-%m-%d')}"

@@ -1,6 +1,4 @@
-"""Functions with which the subcommands of ``holdfast`` print messages, tables and wrapped text. This module also
-maps errors to exit codes.
-"""
+"""How verbs print messages, tables and text, and the exit code of each error."""
 
 from __future__ import annotations
 
@@ -37,13 +35,10 @@ EXIT_CODES = (
 )
 
 TEXT_WIDTH = 110
-"""The maximum line length of wrapped output, in characters. Longer lines would be hard to
-read, even on a wide terminal.
-"""
+"""Longer lines are hard to read, even on a wide terminal."""
 
 
 def exit_code(error: HoldfastError) -> int:
-    """Return the exit code with which the ``holdfast`` command should end after ``error``."""
     if isinstance(error, AcquireTimeout):
         return NOT_ACQUIRED
     if isinstance(error, LeaseLost):
@@ -69,10 +64,7 @@ def show_table(table: Any) -> None:
 
 
 def show_text(text: str, *, hanging: int = 2) -> None:
-    """Print ``text`` to stdout. On a terminal, wrap long lines between words.
-
-    The keyword argument ``hanging`` says by how many extra spaces the continuation of a wrapped line is indented.
-    """
+    """Print ``text``. On a terminal, wrap it between words, and indent continued lines by ``hanging`` more spaces."""
     import shutil  # Import these modules only when needed, so that subcommands that do not use them start faster.
     import textwrap
 
@@ -87,16 +79,15 @@ def show_text(text: str, *, hanging: int = 2) -> None:
 
 
 def console_for_results() -> Any:
-    """Return a `rich.console.Console` that prints to stdout.
+    """Return a `rich.console.Console` for stdout.
 
-    If stdout is a file or a pipe, the console is 200 columns wide, so that programs that read the output get unbroken
-    lines. The environment variable COLUMNS, which ``watch`` sets for example, overrides this width.
+    For a file or a pipe it has 200 columns, so that programs get unbroken lines, unless COLUMNS is set, as by
+    ``watch``.
     """
     from rich.console import Console
 
     console = Console(markup=False, highlight=False)
-    # Check stdout directly instead of asking rich, which treats any output as a terminal if FORCE_COLOR is
-    # set, as it often is in CI.
+    # rich takes any output for a terminal if FORCE_COLOR is set, as it often is in CI.
     if not is_terminal(sys.stdout) and not os.environ.get("COLUMNS"):
         console.width = 200
     return console

@@ -1,6 +1,4 @@
-"""Command-line options that several subcommands of ``holdfast`` share, and click types for values
-such as durations and lists.
-"""
+"""Options that several verbs share, and the types of their values."""
 
 from __future__ import annotations
 
@@ -20,10 +18,7 @@ if TYPE_CHECKING:
 else:
 
     class ParamType(click.ParamType):
-        """The base class for types of command line options.
-
-        It can be subscripted, as in ``ParamType[float]``, which click's own class supports only from version 8.4.
-        """
+        """A base class that can be subscripted, which click's own allows only from version 8.4."""
 
         def __class_getitem__(cls, value: Any) -> type[ParamType]:
             return cls
@@ -33,9 +28,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class UrlType(ParamType[SecretUrl]):
-    """A click parameter type for a URL. The user can give the URL itself, or read it from a file (``file:PATH``) or an
-    environment variable (``env:NAME``).
-    """
+    """A URL, ``file:PATH`` or ``env:NAME``."""
 
     name = "url"
 
@@ -52,10 +45,7 @@ URL = UrlType()
 
 
 class NameList(ParamType[list[str]]):
-    """A click parameter type for a comma-separated list of names.
-
-    If ``known`` is not empty, each name must be one of the known names, ignoring case.
-    """
+    """Names separated by commas. If ``known`` is not empty, each must be one of those, in any case."""
 
     name = "names"
 
@@ -78,11 +68,9 @@ NAMES = NameList()
 def list_option(
     *names: str, type: ParamType[Any] = NAMES, default: str | None = None, **settings: Any
 ) -> Callable[[F], F]:
-    """Return a `click.option` that takes a comma-separated list. Repeating the option extends the list:
-    ``-x a -x b`` means ``-x a,b``.
+    """Return an option that takes a list: ``-x a -x b`` means ``-x a,b``.
 
-    ``type`` is the click type that parses the whole comma-separated string. If the option is not given and has no
-    ``default``, its value is None.
+    ``type`` parses the whole list. Without the option and a ``default``, the value is None.
     """
 
     def convert(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> Any:
@@ -96,10 +84,9 @@ UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
 class DurationType(ParamType[float]):
-    """The type of an option that takes a duration, such as ``90``, ``500ms``, ``1.5m`` or ``1h30m``.
+    """A duration such as ``90``, ``500ms`` or ``1h30m``, converted to seconds.
 
-    The command gets the duration in seconds. A plain number is a number of seconds. Durations below ``least`` or above
-    ``most`` seconds are refused; with ``above_zero``, so is 0.
+    Values below ``least`` or above ``most`` are refused; with ``above_zero``, so is 0.
     """
 
     name = "duration"
@@ -134,9 +121,6 @@ DURATION = DurationType()
 
 
 def grace_option(command: F) -> F:
-    """Add the option ``--grace`` to a click command. The option sets how long a child process
-    has to exit after SIGTERM.
-    """
     return click.option(
         "--grace",
         type=DURATION,
@@ -148,7 +132,7 @@ def grace_option(command: F) -> F:
 
 
 def _with_units(text: str) -> float:
-    """Convert a duration such as ``1h30m`` to seconds. Return nan if ``text`` is not a valid duration."""
+    """Convert a duration such as ``1h30m`` to seconds, or to nan if it is invalid."""
     number = r"(\d+\.?\d*|\.\d+)"
     units = "|".join(UNITS)
     if not re.fullmatch(f"({number}({units}))+", text.strip(), re.ASCII):
@@ -157,7 +141,7 @@ def _with_units(text: str) -> float:
 
 
 def as_duration(seconds: float) -> str:
-    """Format a number of seconds the way it is written in a command-line option, such as ``500ms`` or ``1h``."""
+    """Format seconds as an option takes them, such as ``500ms`` or ``1h``."""
     for unit in ("d", "h", "m", "s"):
         if seconds >= UNITS[unit] and seconds % UNITS[unit] == 0:
             return f"{seconds / UNITS[unit]:g}{unit}"
@@ -165,7 +149,7 @@ def as_duration(seconds: float) -> str:
 
 
 class FileName(ParamType[str]):
-    """A click parameter type for arguments that may be file names. It makes the shell offer file name completion."""
+    """A value for which the shell completes file names."""
 
     name = "file"
 
@@ -178,6 +162,4 @@ class FileName(ParamType[str]):
 FILE = FileName()
 
 CMD = FileName()
-"""The click parameter type for a program and its arguments, such as ``./backup.sh --full`` in
-``holdfast run NAME -- ./backup.sh --full``.
-"""
+"""The type of a program and its arguments."""

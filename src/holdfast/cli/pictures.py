@@ -1,6 +1,4 @@
-"""The option ``--svg``, with which subcommands such as ``holdfast place`` save a diagram of how
-keys are spread over nodes.
-"""
+"""The option ``--svg``, which saves a picture of a placement."""
 
 from __future__ import annotations
 
@@ -13,7 +11,6 @@ from .output import say
 
 
 def svg_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the option ``--svg FILE``, which saves a picture of the result, to a command."""
     return click.option(
         "--svg", type=click.Path(dir_okay=False), metavar="FILE", help="Also save a picture of the result to this file."
     )(command)

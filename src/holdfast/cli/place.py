@@ -145,17 +145,11 @@ def command(
 
 
 Columns = list[list[str]]
-"""The nodes that store a list of keys, as one list per replica. ``columns[r][k]`` is the node that has
-replica ``r`` of key ``k``.
-"""
+"""``columns[r][k]`` is the node that has replica ``r`` of key ``k``."""
 
 
 def nodes_finder(placement: Placement, replicas: int, down: frozenset[str]) -> Callable[[list[bytes]], Columns]:
-    """Return a function that takes a list of keys, and looks up the nodes that store each of them.
-
-    ``replicas`` is the number of nodes for each key. Nodes in ``down`` are skipped. The function returns one list for
-    each replica: the first nodes of all keys, then their second nodes, and so on.
-    """
+    """Return a function that finds ``replicas`` nodes for each of some keys, skipping those that are ``down``."""
     if replicas == 1 and not down:
         return lambda keys: [placement.locate(keys)]
 
@@ -167,10 +161,7 @@ def nodes_finder(placement: Placement, replicas: int, down: frozenset[str]) -> C
 
 
 def writer(placement: Placement) -> Callable[[list[bytes], Columns], None]:
-    """Return a function that prints keys with the servers that they hash to, one tab-separated line per key.
-
-    ``placement``, such as a hash ring, supplies the server names.
-    """
+    """Return a function that prints each key and its nodes, separated by tabs."""
     names = list(placement.nodes)
     fields = {name: b"\t" + text for name, text in zip(names, for_output(map(str.encode, names)), strict=True)}
     lines = {name: field + b"\n" for name, field in fields.items()}
@@ -183,16 +174,14 @@ def writer(placement: Placement) -> Callable[[list[bytes], Columns], None]:
         else:
             rows = zip(keys, *found, strict=True)
             out.write(b"".join([key + b"".join([fields[name] for name in names]) + b"\n" for key, *names in rows]))
-        # Flush now, because the program that sends the keys may wait for each answer before it sends the next key.
+        # The program that sends the keys may wait for each answer.
         out.flush()
 
     return write
 
 
 def write_json(keys: list[bytes], found: Columns) -> None:
-    """Print one line of JSON for each key, with the key and the nodes that store it. ``found[r][k]`` is the node that
-    has replica ``r`` of ``keys[k]``.
-    """
+    """Print a line of JSON for each key and its nodes."""
     rows: Iterator[tuple[str, ...]] = zip(*found, strict=True)
     texts = [
         json.dumps({"key": key.decode(errors="surrogateescape"), "nodes": names}) + "\n"
@@ -203,10 +192,7 @@ def write_json(keys: list[bytes], found: Columns) -> None:
 
 
 def print_summary_json(placement: Placement, shares: Balance, keys: int, counts: Counter[str]) -> None:
-    """Print a JSON document that shows which fraction of the keys each node (server) gets.
-
-    ``keys`` is the number of keys that were read from stdin, and ``counts`` says how many of them belong to each node.
-    """
+    """Print the shares as JSON. ``keys`` is how many were read, and ``counts`` how many of them each node has."""
     nodes: list[dict[str, Any]] = [
         {
             "name": name,
@@ -232,11 +218,7 @@ def print_summary_json(placement: Placement, shares: Balance, keys: int, counts:
 
 
 def print_summary(placement: Placement, shares: Balance, keys: int, counts: Counter[str]) -> None:
-    """Print a table of how evenly ``placement``, such as a hash ring, spreads keys over servers.
-
-    ``shares`` has the fraction that each server gets, and the fraction that its weight entitles it to. ``counts`` has
-    the number of keys per server, and ``keys`` is their total.
-    """
+    """Print a table of each node's share and its fair one. ``keys`` and ``counts`` are as for `print_summary_json`."""
     nodes, loads = placement.nodes, shares.loads
     ranked = sorted(loads, key=lambda name: -loads[name].excess) if len(loads) > SHOWN else list(loads)
     shown = ranked if len(ranked) <= SHOWN else [*ranked[:10], "", *ranked[-10:]]
@@ -259,12 +241,7 @@ def print_summary(placement: Placement, shares: Balance, keys: int, counts: Coun
 
 
 def in_words(placement: Placement, shares: Balance, keys: int) -> str:
-    """Return a one-line summary of how evenly keys are spread over the nodes. It names the hashing
-    algorithm and the busiest node.
-
-    It also says which keys were considered: all possible keys, a random sample, or the user's own. ``keys``
-    is how many the user gave.
-    """
+    """Return a line on the algorithm, the busiest node, and which keys were counted. The user gave ``keys`` of them."""
     of = {
         "exact": "computed exactly for all possible keys",
         "sample": f"measured with {SAMPLE:,} random keys",

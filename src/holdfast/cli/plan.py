@@ -1,6 +1,4 @@
-"""The subcommand ``holdfast plan``, which shows which keys consistent hashing moves when
-servers are added or removed.
-"""
+"""The verb ``holdfast plan``, which shows which keys move when nodes are added or removed."""
 
 from __future__ import annotations
 
@@ -131,7 +129,7 @@ def command(
 
 
 def all_keys() -> Iterator[bytes] | None:
-    """Return an iterator over the keys that the user supplies on stdin, or None if stdin has no keys."""
+    """Return the keys on stdin, or None if there are none."""
     chunks = stdin_keys()
     first = next(chunks, None)
     return None if first is None else chain.from_iterable(chain([first], chunks))
@@ -148,11 +146,7 @@ def as_text(key: bytes) -> Key:
 def counting(
     keys: Iterable[Key], old: Placement, new: Placement, replicas: int, counts: tuple[Counter[str], Counter[str]]
 ) -> Iterator[Key]:
-    """Yield ``keys`` unchanged, and count the keys per node on the way.
-
-    ``old`` and ``new`` are two mappings of keys to nodes, such as hash rings. The counts for ``old`` are added to
-    ``counts[0]``, and those for ``new`` to ``counts[1]``. Each key counts on ``replicas`` nodes.
-    """
+    """Yield ``keys``, and count those of each node: for ``old`` in ``counts[0]``, for ``new`` in the other."""
     keys = iter(keys)
     while chunk := list(islice(keys, CHUNK)):
         for placement, count in zip((old, new), counts, strict=True):
@@ -165,7 +159,6 @@ def counting(
 
 
 def keys_of(step: Step) -> Iterator[bytes]:
-    """Return, as bytes, the keys that one step of a rebalancing plan copies to another node."""
     assert isinstance(step, KeyStep)
     return map(key_bytes, step.keys)
 
@@ -173,11 +166,7 @@ def keys_of(step: Step) -> Iterator[bytes]:
 def print_moves(
     old: Placement, new: Placement, chunks: Iterable[tuple[int, list[tuple[bytes, Move]]]], replicas: int
 ) -> None:
-    """Print a line for each key that moves to another server when the hash ring ``old`` is replaced by ``new``. With
-    several ``replicas``, print a line for each replica that moves.
-
-    The moves are computed in batches of keys. For each batch, ``chunks`` yields its size and its moves.
-    """
+    """Print a line for each replica that moves. ``chunks`` yields the size and the moves of each batch of keys."""
     check_separators([*old.nodes, *new.nodes])
     out = sys.stdout.buffer
     keys = moved = 0

@@ -1,6 +1,4 @@
-"""Collects the user's answers to the questions of `holdfast choose`, from command-line options or by
-prompting at the terminal.
-"""
+"""Collects the answers to the questions of `holdfast choose`, from options or at the terminal."""
 
 from __future__ import annotations
 
@@ -17,11 +15,7 @@ from .streams import is_terminal
 
 
 class AnswerType(ParamType[Any]):
-    """A click parameter type that parses and validates an option of ``holdfast choose``.
-
-    That command can ask for its settings interactively, or take them as options. ``question`` defines one
-    setting and its valid values.
-    """
+    """The type of the option that answers ``question``."""
 
     def __init__(self, question: Question) -> None:
         self.question = question
@@ -35,11 +29,7 @@ class AnswerType(ParamType[Any]):
 
 
 def as_options(questions: Sequence[Question]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return a decorator that lets users answer the ``questions`` of `holdfast choose` on the command line.
-
-    The decorator gives a click command one option per question. The command receives the answers as a dictionary,
-    in its argument ``given``.
-    """
+    """Return a decorator that adds an option for each question. The command gets the answers in the dict ``given``."""
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
         names = [question.name for question in questions]
@@ -69,10 +59,9 @@ def as_options(questions: Sequence[Question]) -> Callable[[Callable[..., Any]], 
 
 
 def all_answers(questions: Sequence[Question], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a dict that maps each question's name to the user's answer, for `holdfast choose`.
+    """Return all answers by name. If none is ``given``, ask at the terminal, if there is one.
 
-    ``given`` has the answers from the command line. If there are none, prompt the user, provided there is a terminal.
-    Unanswered questions get their defaults. Raises `Misuse` if a required answer is missing.
+    The others get their defaults. Raises `Misuse` if a required answer is missing.
     """
     if not given and at_a_terminal():
         given = {question.name: asked(question) for question in questions if question.interactive}
@@ -80,12 +69,11 @@ def all_answers(questions: Sequence[Question], given: Mapping[str, Any]) -> dict
 
 
 def at_a_terminal() -> bool:
-    """Return whether the user can be asked questions, because stdin and stderr are terminals."""
     return is_terminal(sys.stdin) and is_terminal(sys.stderr)
 
 
 def asked(question: Question) -> Any:
-    """Ask a question at the terminal until the answer is valid, and return the answer."""
+    """Ask until the answer is valid, and return it."""
 
     def parsed(text: str) -> Any:
         try:

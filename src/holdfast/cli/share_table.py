@@ -1,6 +1,4 @@
-"""Prints tables with bar charts in the terminal. They show which fraction of the keys each node has, or which fraction
-moves from one node to another.
-"""
+"""Tables with bars, for the shares of nodes and for what moves between them."""
 
 from __future__ import annotations
 
@@ -17,26 +15,17 @@ BAR = 24
 """The width, in characters, of the longest bar in a chart of keys per node."""
 
 LEAST_BAR = 6
-"""The minimum width of a table's bar chart, in characters. If the terminal has less room, the table is
-printed without the chart.
-"""
+"""With room for fewer characters than this, a table has no bars."""
 
 MOST_MOVES = 20
-"""The maximum number of rows in the table that shows how many keys move from one node to another. The
-output of --json has no limit.
-"""
+"""The most rows in the table of moves. --json has no limit."""
 
 GAP = 2
 """The space between two columns."""
 
 
 def show_shares(headers: Sequence[str], rows: Sequence[Sequence[str]], bars: Sequence[float], *, names: int) -> None:
-    """Print a table with a horizontal bar at the end of each row. ``bars`` gives the length of each bar, from 0 to 1.
-    On a narrow terminal, the bars are shorter.
-
-    The table starts with columns of names, followed by columns of numbers. The keyword argument ``names`` says how many
-    columns of names there are.
-    """
+    """Print ``rows`` that end with ``bars`` from 0 to 1. The first ``names`` columns are text, the rest numbers."""
     from rich.cells import cell_len
 
     from .tables import plain_table
@@ -54,9 +43,7 @@ def show_shares(headers: Sequence[str], rows: Sequence[Sequence[str]], bars: Seq
 
 
 def show_moves(plan: Plan) -> None:
-    """Print a bar chart of which fraction of the keys moves from each server to each other one, when
-    servers are added or removed.
-    """
+    """Print which fraction of the keys moves between each two nodes."""
     shares = plan.shares()
     shown = list(shares.items()) if len(shares) <= MOST_MOVES else list(shares.items())[: MOST_MOVES - 1]
     rows = [[printable(source), printable(target), f"{share:.2%}"] for (source, target), share in shown]
@@ -70,7 +57,7 @@ def show_moves(plan: Plan) -> None:
 
 
 def _bar(part: float, width: int) -> str:
-    """Return a text bar that fills the fraction ``part`` (0 to 1) of ``width`` characters."""
+    """Return a bar that fills the fraction ``part`` of ``width`` characters."""
     eighths = round(max(0.0, min(1.0, part)) * width * 8)
     try:
         "█".encode(sys.stdout.encoding or "utf-8")

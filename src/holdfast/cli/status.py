@@ -1,6 +1,4 @@
-"""The subcommand ``holdfast status``. It shows the holders and waiters of locks, the leaders of elections, the owners
-of partitions, and recent failovers.
-"""
+"""The verb ``holdfast status``."""
 
 from __future__ import annotations
 
@@ -62,7 +60,7 @@ def command(client: Client, prefix: str, everything: bool, failovers: bool, as_j
     session = client.session
     if as_json:
         view, pages = in_pages(session, prefix, lambda one: one.turnstile.address)
-        # Build the whole JSON document before printing any of it, so that an error cannot leave partial output.
+        # The document is built first, so that an error cannot leave a part of it.
         parts = [*document_pieces(view, everything, pages), "\n"]
         for start in range(0, len(parts), PAGE):
             click.echo("".join(parts[start : start + PAGE]), nl=False)
@@ -79,13 +77,9 @@ def command(client: Client, prefix: str, everything: bool, failovers: bool, as_j
 def in_pages(
     session: Session, prefix: str, order: Callable[[Listed], Any] | None = None
 ) -> tuple[Overview, Iterator[Sequence[Snapshot]]]:
-    """Read the server's status for all names that start with ``prefix``. Locks may be numerous, so they
-    are read one page at a time.
+    """Return the status with the first page of locks, and an iterator that reads the other pages.
 
-    Return ``(overview, pages)``. ``overview`` has the first page of locks, and all other objects, such as elections.
-    The iterator ``pages`` reads the remaining locks.
-
-    ``order`` is the sort key for the locks. By default, those with the most waiters come first.
+    ``order`` sorts the locks. By default, those with the most waiters come first.
     """
     found = drive(find(session, prefix))
     locks = found.locks if order is None else sorted(found.locks, key=order)
@@ -101,11 +95,7 @@ def named(prefix: str) -> str:
 
 
 def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: int | None, prefix: str) -> None:
-    """Print the output of `holdfast status` as tables of at most ``rows`` rows each.
-
-    Locks are listed page by page: ``view`` includes the first page, and ``pages`` yields the rest. ``prefix`` is the
-    name filter that was applied, and is mentioned if nothing matched.
-    """
+    """Print what `in_pages` returns, in tables of at most ``rows`` rows. ``prefix`` is named if nothing matched."""
     from .status_output import StatusTables
 
     if view.is_empty:
@@ -128,9 +118,7 @@ def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: in
 
 
 def print_failovers(view: Overview, prefix: str) -> None:
-    """Print a timeline for each failover in the status snapshot ``view``. In a failover, one process takes over
-    another's leadership or its share of the work.
-    """
+    """Print the steps of each failover."""
     from .status_output import story
 
     if not view.failovers:

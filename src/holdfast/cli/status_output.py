@@ -26,7 +26,7 @@ from .tables import fits, fitted, grouped, plain_table
 T = TypeVar("T")
 
 ROWS = 20
-"""The maximum number of rows in each table of `holdfast status`. The option --all removes the limit."""
+"""The most rows in a table, without --all."""
 
 WHOLE = frozenset({"since", "lease", "lease ends in", "token", "took", "when"})
 """The columns of times and tokens, which are kept on one line."""

@@ -1,6 +1,4 @@
-"""The subcommand ``holdfast storm``, which runs fault-injection tests against a lock engine, such
-as Redis, and its clients.
-"""
+"""The verb ``holdfast storm``, which tests an engine and its clients under faults."""
 
 from __future__ import annotations
 
@@ -69,9 +67,7 @@ DEFAULT_ENGINES = ("sqlite", "redis")
 
 
 def _listed(known: dict[str, str]) -> str:
-    """Format ``known``, a mapping from names to descriptions, as an indented two-column
-    list for the ``--help`` text.
-    """
+    """Format names and their descriptions for ``--help``."""
     return "".join(f"  {name:17} {text}\n" for name, text in known.items())
 
 
@@ -198,9 +194,7 @@ def command(
 
 
 def check_new(places: Sequence[Path]) -> None:
-    """Check that ``places``, the output folders of a fault-injection test, can be newly created. Raise `Misuse` if one
-    already exists, or cannot be created.
-    """
+    """Raise `Misuse` if one of the output folders exists, or cannot be created."""
     for place in places:
         if place.exists() or places.count(place) > 1:
             raise Misuse(f"{place} exists already: name another folder with --out")
@@ -210,10 +204,9 @@ def check_new(places: Sequence[Path]) -> None:
 
 
 def ask_first(url: str, yes: bool) -> None:
-    """Ask the user to confirm a fault-injection test if the server at ``url`` is on another
-    machine. With ``yes``, do not ask.
+    """Ask before testing a server on another machine, unless ``yes`` is set.
 
-    Raises `Misuse` if ``url`` is not a valid engine URL, or if there is no terminal to ask on.
+    Raises `Misuse` if ``url`` is invalid, or if there is no terminal to ask on.
     """
     if "://" not in url:
         raise Misuse(
@@ -238,10 +231,9 @@ def ask_first(url: str, yes: bool) -> None:
 
 @contextlib.contextmanager
 def delayed_interrupts() -> Generator[Callable[[], None]]:
-    """Delay SIGINT, SIGTERM and SIGHUP, so that a test can repair the faults that it caused.
+    """Delay SIGINT, SIGTERM and SIGHUP, so that a test can repair its faults. An ignored SIGHUP stays ignored.
 
-    Yield a function that raises `Interrupted` if such a signal has arrived. The test calls this function wherever it
-    can safely stop. If SIGHUP is already ignored, as under ``nohup``, it stays ignored.
+    Yield a function that raises `Interrupted` if one has arrived. The test calls it wherever it can safely stop.
     """
     received: list[int] = []
 
@@ -269,10 +261,9 @@ def delayed_interrupts() -> Generator[Callable[[], None]]:
 
 
 def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, AbstractContextManager[StormTarget]]]:
-    """Yield the name and the settings of each lock engine to test.
+    """Yield the name and the settings of each engine. For a name in place of a URL, a server is started.
 
-    Each item of ``engines`` is the URL of a running server, or a name such as ``redis``. For a name, a new server is
-    started. If ``engines`` is empty, SQLite is tested, and also Redis if it is installed.
+    The default is SQLite, and Redis if it is installed.
     """
     for name in engines or DEFAULT_ENGINES:
         if name not in SITES:
@@ -290,10 +281,9 @@ def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, Abstra
 def planned(
     target: StormTarget, workloads: list[str] | None, faults: list[str] | None, seconds: float, members: int, seed: int
 ) -> StormPlan:
-    """Return the settings of a fault-injection test that runs ``members`` processes for ``seconds`` seconds.
+    """Return the settings of a test.
 
-    If ``workloads`` or ``faults`` is None, the defaults are used, without those that the engine ``target`` does not
-    support. If the user explicitly asked for an unsupported one, raise `Unsupported`.
+    The default ``workloads`` and ``faults`` are those that ``target`` supports. Naming another raises `Unsupported`.
     """
     capabilities = engine_for(target.url).capabilities
     refused = unsupported_workloads(capabilities, workloads or list(WORKLOADS))
@@ -314,7 +304,7 @@ def planned(
 
 
 def show(outcome: StormOutcome) -> None:
-    """Print the result of a test with injected faults: which guarantees each workload kept."""
+    """Print which guarantees each workload kept."""
     faults = ", ".join(f"{count} {name}" for name, count in outcome.faults.most_common()) or "none"
     click.echo(f"{outcome.title}: {outcome.seconds:.0f} s, seed {outcome.plan.seed}; faults: {faults}")
     for name in outcome.plan.workloads:

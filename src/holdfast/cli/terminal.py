@@ -1,6 +1,4 @@
-"""Handles key presses and signals for the full-screen display of ``holdfast watch``: quitting, suspending with
-Ctrl-Z, and resizing the window.
-"""
+"""Keys and signals for the full screen of ``holdfast watch``: quitting, Ctrl-Z and resizing."""
 
 from __future__ import annotations
 
@@ -38,9 +36,7 @@ class TerminalControl:
 
     @contextlib.contextmanager
     def active(self) -> Generator[None]:
-        """Return a context manager that handles key presses and signals for a full-screen terminal view. The terminal's
-        settings are restored on exit.
-        """
+        """Handle keys and signals in the block, and restore the terminal after it."""
         if os.name != "posix":
             yield
             return
@@ -91,7 +87,7 @@ class TerminalControl:
             self._wake()
 
     def _take_keys(self) -> None:
-        """Put the terminal into cbreak mode, so that each key press is delivered at once and is not echoed."""
+        """Have each key delivered at once, and not echoed."""
         import termios
         import tty
 

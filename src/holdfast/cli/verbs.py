@@ -1,8 +1,4 @@
-"""The click base classes for the subcommands of ``holdfast``, which the code calls verbs.
-
-They separate holdfast's own options from those of the program that the user wants to run (CMD). They also give helpful
-errors for mistakes on the command line.
-"""
+"""The base classes of verbs. They tell holdfast's options from those of CMD, and explain mistakes."""
 
 from __future__ import annotations
 
@@ -29,22 +25,14 @@ OPTIONS_ALLOWED_AFTER_CMD = {
         "--retry-dead --again --input --collect --results --dead --json"
     ),
 }
-"""For each subcommand, the options that holdfast takes as its own even when they follow the user's program.
+"""The options that a verb takes as its own, with a notice, even after CMD: ``holdfast run NAME ./backup --ttl 5``.
 
-For example, in ``holdfast run NAME ./backup --ttl 5``, holdfast takes ``--ttl`` and prints a notice about it. Do not
-extend these lists: the user's program may have options with the same names.
+Do not extend these lists: CMD may have options with the same names.
 """
 
 
 class Verb(click.Command):
-    """A subcommand of ``holdfast`` that checks its arguments more strictly than click does.
-
-    It rejects an option that is given twice with different values.
-
-    It also rejects options that could belong to either of two programs. For example, in
-    ``holdfast run NAME ./backup --ttl 5``, is ``--ttl`` for holdfast or for ``./backup``? Only the options in
-    `OPTIONS_ALLOWED_AFTER_CMD` are accepted there; they go to holdfast, with a notice.
-    """
+    """A verb that refuses an option given twice with different values, and one that could also be meant for CMD."""
 
     context_class = HelpContext
 
@@ -58,9 +46,7 @@ class Verb(click.Command):
         return super().parse_args(ctx, args)
 
     def _check(self, ctx: click.Context, args: Sequence[str]) -> None:
-        """Raise `click.UsageError` for command line mistakes that click does not notice, such as
-        conflicting values for one option.
-        """
+        """Raise `click.UsageError` for mistakes that click does not notice."""
         try:
             words = self._unmarked_cmd(ctx, args)
         except click.NoSuchOption:
@@ -77,11 +63,9 @@ class Verb(click.Command):
     def _read(
         self, ctx: click.Context, args: Sequence[str], *, interspersed: bool = True, only: Container[str] | None = None
     ) -> tuple[list[str], dict[click.Option, list[Any]]]:
-        """Parse the command line ``args``. Return its positional arguments, and a dict that maps each option to
-        all the values given for it.
+        """Return the positional arguments, and all values given for each option. Raises `click.UsageError`.
 
-        With ``interspersed=False``, option parsing stops at the first positional argument. ``only`` can limit parsing
-        to some options, such as ``{"--help"}``. Raises `click.UsageError` for invalid options.
+        Unless ``interspersed``, options end at the first positional argument. ``only`` limits which options are known.
         """
         options = [param for param in self.params if isinstance(param, click.Option)]
         options.append(click.Option(sorted({"--help", *self.get_help_option_names(ctx)}), is_flag=True))
@@ -100,12 +84,7 @@ class Verb(click.Command):
         return rest, {option: values[str(number)] for number, option in enumerate(options) if str(number) in values}
 
     def _unmarked_cmd(self, ctx: click.Context, args: Sequence[str]) -> list[str]:
-        """Return the part of the command line ``args`` that is a program to run, if the user
-        left out the ``--`` before it.
-
-        For example, ``holdfast run mylock ./backup -v`` gives ``["./backup", "-v"]``. With ``--``, or if this
-        subcommand runs no program, return an empty list.
-        """
+        """Return CMD and its arguments if no ``--`` stands before them, and else an empty list."""
         arguments = [param for param in self.params if isinstance(param, click.Argument)]
         if not arguments or arguments[-1].type is not CMD:
             return []
@@ -118,15 +97,7 @@ class Verb(click.Command):
         return rest
 
     def _check_cmd(self, ctx: click.Context, words: Sequence[str]) -> None:
-        """Check for ambiguous options when the user wrote no ``--`` between holdfast's
-        arguments and the program to run.
-
-        ``words`` is that program with its arguments, such as ``["./backup", "--ttl", "5"]``. Here ``--ttl`` could be
-        meant for holdfast or for the program.
-
-        Options listed in `OPTIONS_ALLOWED_AFTER_CMD` go to holdfast, with a printed notice. For any other option, raise
-        `click.UsageError` to ask the user which was meant.
-        """
+        """Give a notice of the `OPTIONS_ALLOWED_AFTER_CMD` in ``words``, and raise `click.UsageError` for others."""
         cmd, path = words[0], ctx.command_path
         known = {"--help", *OPTIONS_ALLOWED_AFTER_CMD.get(self.name or "", "").split()}
         try:
@@ -145,9 +116,7 @@ class Verb(click.Command):
             )
 
     def _check_hyphens(self, ctx: click.Context, args: Sequence[str]) -> None:
-        """Raise `click.UsageError` if a long option is written with one hyphen instead of two, or with an en or em dash
-        such as word processors insert.
-        """
+        """Raise `click.UsageError` for a long option with one hyphen, or with a dash from a word processor."""
         known = {name.lstrip("-") for param in self.params for name in param.opts if name.startswith("--")}
         for arg in takewhile(lambda arg: arg != "--", args):
             name = arg.partition("=")[0].lstrip("-\N{EN DASH}\N{EM DASH}")
@@ -167,7 +136,7 @@ class VerbGroup(click.Group):
     context_class = HelpContext
 
     synonyms: ClassVar[Mapping[str, str]] = {}
-    """Maps a word that a user might type to the subcommand to suggest, such as "unlock" to "evict"."""
+    """The verb to suggest for a word, such as "evict" for "unlock"."""
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the help with the commands right after its first paragraph."""

@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast watch``, which shows the live status of locks and elections in the terminal."""
+"""The verb ``holdfast watch``, which shows the status live in the terminal."""
 
 from __future__ import annotations
 
@@ -63,15 +63,12 @@ def command(client: Client, prefix: str, interval: float, as_json: bool) -> None
 
 
 def line(event: StatusEvent) -> str:
-    """Format an event of ``holdfast watch``, such as an election getting a new leader, as one line with a timestamp."""
     where = f"{event.address}: " if event.address else ""
     return printable(f"{clock(event.at, date=True)}  {where}{event.text}")
 
 
 def show(follower: StatusFollower) -> None:
-    """Show the live status of locks and elections in the terminal. Exit the program when the user presses q, or
-    on a signal such as SIGTERM.
-    """
+    """Show the status on the full screen, and exit when the user presses q or a signal arrives."""
     from rich.console import Console
     from rich.live import Live
 
@@ -86,8 +83,7 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        # The terminal was resized, so redraw it at once with the data that we already have. That data
-                        # may be stale, so post CHANGED to make the next loop iteration refresh it.
+                        # Redraw at once with the data at hand, and have the next round refresh it.
                         follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))
@@ -99,11 +95,7 @@ def show(follower: StatusFollower) -> None:
 
 
 def screen(follower: StatusFollower, events: list[StatusEvent], width: int, height: int) -> Any:
-    """Build the full-screen display of ``holdfast watch``: the current time, tables with the status of the locks, and
-    the most recent ``events``.
-
-    ``follower`` is the object that polls the engine and holds the latest status.
-    """
+    """Return the full screen: the heading, the tables and the latest ``events``."""
     from rich.console import Group
     from rich.layout import Layout
     from rich.text import Text
@@ -128,9 +120,7 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
 
 
 def heading(follower: StatusFollower) -> Any:
-    """Return the top line of the live display of locks. It says when the display was last updated and, in an outage,
-    how long the server has been unreachable.
-    """
+    """Return the top line: the time of the last update and, in an outage, how long it has lasted."""
     from rich.text import Text
 
     if follower.out_since is None:

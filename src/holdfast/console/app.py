@@ -1,8 +1,4 @@
-"""The HTTP endpoints of holdfast's web console, a page that shows the live status of locks.
-
-They serve the page and its updates. They also let a user evict a lock's holder, hand over a leadership, or move all
-data off a store's server.
-"""
+"""The console's HTTP endpoints: the page, its updates, and requests to evict, hand over and drain."""
 
 from __future__ import annotations
 
@@ -36,7 +32,7 @@ from .updates import UpdateHub
 log = get_logger("holdfast.console")
 
 HAND_OVER_S = 60.0
-"""How many seconds the web console waits for a new leader, after asking an election's current leader to step down."""
+"""How long a hand-over waits for the new leader."""
 
 MOST_BYTES = 1 << 17
 """The largest body of a request."""
@@ -107,37 +103,25 @@ class Console:
         yield
 
     def close(self) -> None:
-        """Shut down this web application: disconnect all browsers, and stop polling the status of locks."""
+        """Disconnect all pages, and stop polling."""
         self._stores.close()
         self._hub.close()
 
-    # The next two HTTP handlers are read-only: they help the browser display locks, and change
-    # nothing on the lock server.
-
     async def events(self, request: Request) -> Response:
-        """Stream the status of locks, and every later change, to the console's web page as server-sent events."""
+        """Stream the status and every later change as server-sent events."""
         self._check(request, self._settings.closed)
         updates = self._hub.follow(request.query_params.get("page", ""))
         return StreamingResponse(updates, media_type="text/event-stream")
 
     async def view(self, request: Request) -> Response:
-        """Handle an HTTP request in which a browser reports which locks are on its screen. The web console then
-        refreshes the status of those locks every second.
-        """
+        """Note which locks are on a page's screen, so that they are read every second."""
         self._check(request, self._settings.closed)
         body = await _read_body(request, page=str, addresses=list)
         self._hub.set_view(body["page"], [one for one in body["addresses"] if _is_lock(one)])
         return Response(status_code=204)
 
-    # The following HTTP handlers change the state of locks, elections or stores.
-
     async def evict(self, request: Request) -> Response:
-        """Handle an HTTP request to take a lock away from a client, or to remove a waiting
-        client from the lock's queue.
-
-        The request body names the lock, and gives the token of the client's entry in the queue. Both holders and
-        waiters have such an entry.
-        """
+        """Evict the holder or waiter that has the token in the request."""
         self._check_change(request)
         body = await _read_body(request, kind=str, name=str, token=int)
 
@@ -157,9 +141,7 @@ class Console:
         return JSONResponse({"owner": owners[0]})
 
     async def hand_over(self, request: Request) -> Response:
-        """Handle an HTTP request to replace an election's leader with the next candidate. The JSON
-        response names the new leader.
-        """
+        """Hand an election over to its next candidate, and answer with the new leader."""
         self._check_change(request)
         election = self._client.election((await _read_body(request, name=str))["name"])
         leader = await run_in_threadpool(functools.partial(election.hand_over, timeout_s=HAND_OVER_S))
@@ -168,13 +150,10 @@ class Console:
         return JSONResponse({"owner": leader.owner})
 
     async def drain(self, request: Request) -> Response:
-        """Handle an HTTP request to move all data off one node of a store.
+        """Move all data off a node of a store.
 
-        The browser first asks for a preview, by sending ``epoch`` 0. This changes nothing. The response says what would
-        move, and its ``epoch`` is the current version of the store's node list.
-
-        The browser then confirms by sending that ``epoch`` back. This starts the move, unless the node list
-        has changed in the meantime.
+        With ``epoch`` 0, only answer what would move, and the store map's epoch. Sending that epoch back starts the
+        move, unless the map has changed meanwhile.
         """
         self._check_change(request)
         body = await _read_body(request, store=str, node=str, epoch=int)
@@ -187,10 +166,7 @@ class Console:
         return JSONResponse({"epoch": epoch})
 
     def _check_change(self, request: Request) -> None:
-        """Authorize a request that changes something, such as evicting a lock's holder.
-
-        Raises an HTTP error if the web console is read-only, or if the request's access token is missing or wrong.
-        """
+        """Raise an HTTP error if the console is read-only, or the access token is missing or wrong."""
         if not self._settings.changes:
             raise HTTPException(403, "this console allows no changes: start it with holdfast console --changes")
         self._check(request, True)
@@ -201,15 +177,13 @@ class Console:
 
 
 def _is_lock(address: object) -> bool:
-    """Return whether a value sent by the browser is a well-formed lock address (``kind:name``,
-    such as ``lock:invoice``).
-    """
+    """Return whether a value from the browser has the form ``kind:name``."""
     kind, _, name = address.partition(":") if isinstance(address, str) else ("", "", "")
     return kind not in ("", *FLEET, PART) and 0 < len(name) <= MAX_NAME_BYTES
 
 
 def _page_files() -> Iterator[tuple[str, Response]]:
-    """Yield the URL path and a ready-made HTTP response for each static file of the web console."""
+    """Yield the URL path and the response for each static file."""
     page = Path(__file__).parent / "page"
     for file in page.rglob("*.*"):
         name = file.relative_to(page).as_posix()
@@ -218,11 +192,7 @@ def _page_files() -> Iterator[tuple[str, Response]]:
 
 
 async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
-    """Read the body of an HTTP request as a JSON object, and return it.
-
-    Pass the type of each expected field by keyword, as in ``_read_body(request, name=str, token=int)``. Raises an HTTP
-    error unless the object has exactly those fields, with those types.
-    """
+    """Return the request's JSON object. Raises an HTTP error unless it has exactly the given fields and types."""
     body = b""
     async for part in request.stream():
         body += part
@@ -231,8 +201,7 @@ async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
     try:
         found: Any = json.loads(body)
         if found.keys() == fields.keys() and all(type(found[name]) is kind for name, kind in fields.items()):
-            # Reject strings with a lone surrogate, which could not be sent back in a JSON reply. Encoding
-            # them here raises an error.
+            # This raises for a lone surrogate, which could not be sent back in a reply.
             json.dumps(found, ensure_ascii=False).encode()
             return dict(found)
     except (ValueError, AttributeError, RecursionError):
@@ -241,11 +210,9 @@ async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
 
 
 async def _engine_error(request: Request, error: Exception) -> Response:
-    """Convert a holdfast exception into an HTTP response, with status 409 for `Misuse` and 503 for any other."""
     return JSONResponse({"error": str(error)}, 409 if isinstance(error, Misuse) else 503)
 
 
 async def _http_error(request: Request, error: Exception) -> Response:
-    """Turn the `HTTPException` ``error`` into an HTTP response, with its status code and its reason as JSON."""
     assert isinstance(error, HTTPException)
     return JSONResponse({"error": error.detail}, error.status_code)

@@ -1,11 +1,7 @@
-"""Polls the lock engine for the status that the web console displays, in small requests that add little load.
+"""Polls the engine for the console, in small requests that add little load.
 
-Locks that are visible in a browser are read every second. So are partitions that are changing owner. Everything else is
-read round-robin, within a budget: the console's requests may use only the fraction `SHARE` of the engine's time. The
-first full read may exceed that budget, so that the page fills quickly.
-
-The cost of a request is estimated from the fastest recent reply. Slower replies may only mean
-that this machine was busy.
+Visible locks and moving partitions are read every second. Everything else is read in turn, within `SHARE` of the
+engine's time. Only the first full read may exceed that, so that the page fills quickly.
 """
 
 from __future__ import annotations
@@ -31,50 +27,34 @@ FLEET = ("election", "group", "partitions")
 PART = "partition"
 
 SHARE = 0.01
-"""The web console's budget for polling. Its requests may keep the lock server busy for this fraction of the time."""
+"""The fraction of the engine's time that the console may use."""
 
 PART_SHARE = 0.003
-"""The polling budget for each of the web console's three main kinds of reads, as a fraction of the time that the
-lock server may be kept busy.
-
-The three kinds are:
-
-* Reading elections, groups and partitions.
-* Reading the locks that are visible in a browser.
-* Listing the names of all locks.
-
-Whatever remains of the total budget, `SHARE`, is spent on locks that are not visible.
+"""The part of `SHARE` for each of these: reading elections, groups and partitions; reading visible locks; listing
+names. The rest is spent on the other locks.
 """
 
 EVERY_S, SIGNALLED_S = 1.0, 0.25
-"""The minimum seconds between two polls of the lock server. `EVERY_S` applies normally. `SIGNALLED_S` applies when the
-server has reported a change.
-"""
+"""The least time between two polls: normally, and after the engine has signalled a change."""
 
 BATCH = 100
 """The maximum number of locks whose status is read in one batch of requests."""
 
 PROBE_TTL_S = 5.0
 REMEMBERED, ENOUGH = 10, 5
-"""The console times its requests to estimate the load on the server. It keeps the last `REMEMBERED`
-timings for each kind of request.
-
-With fewer than `ENOUGH` timings, the estimate is capped at a typical value, `USUAL_S`.
-"""
+"""How many timings are kept for each kind of request, and how many it takes to trust one above `USUAL_S`."""
 
 USUAL_S = 40e-6
-"""The assumed server time per request, in seconds. It is used until enough requests have been timed."""
+"""The engine's usual time for a request."""
 
 Publish = Callable[[str, Any], None]
-"""A function that sends an update to the open pages. Its arguments are the kind of the update and its data."""
+"""Sends an update to the open pages, given its kind and its data."""
 
 
 class StatusCollector:
-    """A poller that reads the status of locks for the web console, a few at a time, and publishes the changes.
+    """A poller that reads a few turnstiles at a time, and publishes the changes.
 
-    Locks that a user is viewing in a browser are read most often. Their names are in the attribute ``in_view``.
-
-    If created with ``probe=True``, the poller also regularly times acquiring and releasing a lock.
+    The addresses in ``in_view`` are read most often. With ``probe``, it also times acquiring and releasing a lock.
     """
 
     def __init__(self, session: Session, publish: Publish, *, probe: bool = False) -> None:
@@ -82,30 +62,23 @@ class StatusCollector:
         self.follower = StatusFollower(session, see=self._gather)
         self._session, self._runtime, self._engine = session, session.runtime, session.engine
         self._publish, self._probe = publish, probe
-        # All locks, elections and groups that exist on the server. The keys look like
-        # "lock:invoice" or "election:nightly".
+        # These are keyed by addresses such as "lock:invoice".
         self._turnstiles: dict[str, Turnstile] = {}
         self._parts: dict[str, Snapshot] = {}
         self._seen_at: dict[str, float] = {}
-        # Maps a lock's name, such as "lock:invoice", to its number of holders and its number of waiters.
+        # The numbers of holders and of waiters.
         self._queues: dict[str, tuple[int, int]] = {}
         self._to_read: deque[Turnstile] = deque()
         self._listed = False
         self._complete = False
         self._took_s: dict[str, deque[float]] = {}  # maps a kind of request to the durations of the last such requests
-        # The number of requests that the last call of `_gather` sent. It is used to estimate how much load our
-        # polling puts on the server.
+        # How many requests the last `_gather` sent.
         self._requests = 0
-        # These timestamps say when each kind of poll may next run. For example, `_list_at` is when to
-        # fetch the list of locks again.
+        # When each kind of poll is due.
         self._fleet_at = self._signalled_at = self._view_at = self._list_at = self._rest_at = 0.0
 
     async def round(self) -> None:
-        """Run one polling cycle of the web console. Each kind of status data has its own schedule;
-        fetch the kinds that are due.
-
-        If the lock server cannot be reached, tell the browsers about the outage, and raise no error.
-        """
+        """Run the polls that are due. An outage is published, not raised."""
         if self._runtime.now() >= self._fleet_at:
             await self._read_fleet()
         if self.follower.out_since is not None:
@@ -121,10 +94,7 @@ class StatusCollector:
             self._fleet_at = 0.0
 
     async def wait(self) -> None:
-        """Sleep until the web console's next poll of the lock server is due.
-
-        Wake up early if the server reports a change, or if a user brings other locks into view on the console's page.
-        """
+        """Sleep until a poll is due, the engine signals a change, or other locks come into view."""
         due = [self._fleet_at]
         if self.follower.out_since is None:
             due += [
@@ -141,19 +111,13 @@ class StatusCollector:
                 self._view_at = 0.0
             signal = await self._runtime.wait_signal(mailbox, self._runtime.now())
 
-    # The following methods poll how processes cooperate: who leads, who is alive, and who owns which part of the work.
-
     async def _read_fleet(self) -> None:
-        """Poll the server for who leads each election, who is in each group of processes, and who owns which work.
-
-        Send the result to the browsers that show the status page, along with what has changed since the last poll.
-        """
+        """Read and publish elections, groups and partitions, and what has changed in them."""
         began, first = self._runtime.now(), self.follower.view is None
         try:
             events = await self.follower.look()
         except HoldfastError as wrong:
-            # The poll can fail, for example, on data that another version of holdfast wrote.
-            # Report the error like an outage.
+            # An error, such as data of another release, is reported like an outage.
             self.follower.trouble = str(wrong)
             self.follower.out_since = self.follower.out_since or self._runtime.wall()
             events = []
@@ -161,8 +125,7 @@ class StatusCollector:
         self._fleet_at = began + max(EVERY_S, rest_s)
         self._signalled_at = began + max(SIGNALLED_S, rest_s)
         if any(event.kind == "back" for event in events):
-            # The server is back after an outage. Any lock may have changed meanwhile, so read them all again to
-            # bring the display up to date.
+            # Any lock may have changed during the outage.
             self._to_read.clear()
             self._complete, self._list_at = False, 0.0
         out_since = self.follower.out_since
@@ -173,18 +136,12 @@ class StatusCollector:
             self._publish_fleet(self.follower.view)
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
-        """Fetch the current state of elections, workers and partitions for the web console.
-
-        To limit load, only the first call reads all partitions. Later calls read those that are changing owner.
-
-        ``lengths`` estimates the workers' lease TTLs, which servers do not report. ``patience_s`` is the
-        request timeout in seconds.
-        """
+        """Read elections, groups and partitions. After the first call, only the partitions that move are read."""
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
         call_s: float | None = self._runtime.now() - began
         if not self._listed:
-            # The first ping includes the time to connect, so its duration is not recorded as a typical request time.
+            # The first ping includes the time to connect.
             call_s = None
             await self._list()
             await self._read([one for one in self._turnstiles.values() if one.kind == PART])
@@ -201,29 +158,21 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the locks that the web console should poll for partitions that are unowned or changing owner. A worker
-        owns a partition by holding its lock.
-
-        ``sets`` has one status object per group of partitions. Return at most `BATCH` locks,
-        least recently polled first.
-        """
+        """Return the turnstiles of at most `BATCH` unsettled partitions, the least recently read first."""
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
 
     def _publish_fleet(self, view: Overview) -> None:
-        """Send the status snapshot ``view``, such as who leads each election, to all connected browsers. Locks are left
-        out, because they are sent separately.
-        """
+        """Publish ``view`` without its locks, which are sent separately."""
         fleet = document(view, everything=True)
         del fleet["locks"]
         self._publish("places", {one["name"]: one.pop("places") for one in fleet["partitions"]})
         self._publish("fleet", {"at": view.at, **fleet})
 
     async def _sample(self, call_s: float | None) -> list[float | None]:
-        """Return the next data point for the web console's charts: five numbers, each None if it is unknown.
+        """Return a point for the charts: the time, ``call_s``, the time to take a lock, holders and waiters.
 
-        They are the current time, the duration of a request (``call_s``), the time needed to take a lock, the number of
-        lock holders, and the number of waiting clients.
+        What is unknown is None.
         """
         lease_s = await self._time_lock() if self._probe and call_s is not None else None
         counts = zip(*self._queues.values(), strict=True) if self._queues else ((0,), (0,))
@@ -238,14 +187,8 @@ class StatusCollector:
             await self._session.release(claim_state)
         return self._runtime.now() - began
 
-    # The following methods poll the server for its locks and their holders.
-
     async def _list(self) -> None:
-        """Refresh the web console's list of the locks, elections and groups that exist on the engine.
-
-        Only their names are read here; the status of each one is read later. The browsers that show the console are
-        told at once about new and deleted locks.
-        """
+        """List the turnstiles without reading them, and publish the locks that are new or gone."""
         began = self._runtime.now()
         before, self._turnstiles = self._turnstiles, await self._pages()
         found = list(self._turnstiles.values())
@@ -268,10 +211,7 @@ class StatusCollector:
             self._fleet_at = self._signalled_at
 
     async def _pages(self) -> dict[str, Turnstile]:
-        """Fetch the list of all locks, elections and similar objects from the server, one page after another.
-
-        Return their descriptions, keyed by names such as ``lock:invoice``.
-        """
+        """Return all turnstiles by address."""
         found: dict[str, Turnstile] = {}
         page = await self._session.call(self._engine.page(""))
         while True:
@@ -281,17 +221,13 @@ class StatusCollector:
             page = await self._session.call(self._engine.page("", page.next))
 
     async def _read_view(self) -> None:
-        """Refresh the status of the locks that some user currently has on screen in a browser."""
         began = self._runtime.now()
         some = [self._turnstiles.get(one) or turnstile_at(one) for one in self.in_view[:BATCH]]
         await self._read(some)
         self._view_at = began + max(EVERY_S, self._add_cost("look", len(some), began) / PART_SHARE)
 
     async def _read_next(self) -> None:
-        """Refresh the status of the next batch of locks, as part of a slow sweep through all locks on the server.
-
-        Locks that a user has on screen are also refreshed separately, and more often.
-        """
+        """Read the next batch in the slow sweep through all locks."""
         began = self._runtime.now()
         some = [self._to_read.popleft() for _ in range(min(BATCH, len(self._to_read)))]
         await self._read(some)
@@ -302,10 +238,7 @@ class StatusCollector:
             self._rest_at = self._runtime.now() + cost_s / BUSY_SHARE
 
     async def _read(self, turnstiles: Sequence[Turnstile], give_up_at: float | None = None) -> None:
-        """Ask the server who holds each of the given locks and who is waiting, and update the web console's data.
-
-        Raises `Unavailable` if the server has not answered by the time ``give_up_at``.
-        """
+        """Read and publish the turnstiles. Raises `Unavailable` if there is no answer by ``give_up_at``."""
         until = self._runtime.now() + self._session.patience_s if give_up_at is None else give_up_at
         snapshots = await self._session.call_many([self._engine.look(one) for one in turnstiles], until)
         now, at = self._runtime.now(), round(self._runtime.wall(), 3)
@@ -332,47 +265,29 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Record how long ``count`` status requests took, and return an estimate of how many seconds
-        they kept the server busy.
-
-        The web console uses this to throttle its polling. ``began`` is when the requests were sent. ``kind`` is
-        their type, such as "list".
-        """
+        """Note the time of ``count`` requests sent at ``began``, and return an estimate of the engine's share of it."""
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
         took_s.append((now - began) / max(1, count))
-        # Take the fastest recent request as the time that the server needs for one request. Slower ones include
-        # delays on our own machine.
+        # Slower requests than the fastest include delays on this machine.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # Delay the next background poll, to limit the load on the server. For example, if `SHARE` is 0.01, then 1
-            # ms of server time earns a pause of 100 ms.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 
 
 def turnstile_at(address: str) -> Turnstile:
-    """Parse an address such as ``lock:invoice`` into a `Turnstile`, the object that identifies a lock.
-
-    Use the result only to read the lock's status. Its limit on holders is always 1, because the address does
-    not contain the real limit.
-    """
+    """Return the turnstile of an address such as ``lock:invoice``. It is only for reading: its capacity is made up."""
     kind, _, name = address.partition(":")
     return Turnstile(kind, name, 1)
 
 
 def is_lock(turnstile: Turnstile) -> bool:
-    """Return whether ``turnstile``, a queue of clients on the server, belongs to a lock. Elections and other
-    features use such queues too.
-    """
     return turnstile.kind not in (*FLEET, PART)
 
 
 def unsettled(one: PartitionsStatus) -> list[int]:
-    """Return the numbers of the partitions in the status report ``one`` that need a new owner.
-
-    These partitions have no owner, have an owner that has left, or are moving to another worker.
-    """
+    """Return the partitions that have no owner, have one that has left, or are moving."""
     gone = {portion.name for portion in one.portions if portion.member is None}
     return [
         place.partition

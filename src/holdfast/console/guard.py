@@ -27,10 +27,9 @@ HEADERS = {
 
 
 class RequestGuard:
-    """Middleware that protects holdfast's web console against requests from other web sites.
+    """Middleware that refuses requests from other web sites.
 
-    To prevent DNS rebinding attacks, the Host header must be an IP address, localhost or one of ``names``.
-    Cross-origin requests are refused too.
+    Against DNS rebinding, the Host header must be an IP address, localhost or one of ``names``.
     """
 
     def __init__(self, app: ASGIApp, names: Collection[str] = ()) -> None:
@@ -54,9 +53,7 @@ class RequestGuard:
             await self._app(scope, receive, send_protected)
 
     def _why_refused(self, headers: Headers, method: str) -> str:
-        """Return the reason for refusing an HTTP request to the web console, or an empty string
-        if the request is allowed.
-        """
+        """Return why a request is refused, or "" if it is allowed."""
         host = headers.get("host", "")
         if not self._is_own_host(host):
             return (
@@ -69,9 +66,6 @@ class RequestGuard:
         return ""
 
     def _is_own_host(self, host: str) -> bool:
-        """Return whether ``host``, the Host header of an HTTP request, is an IP address or one of the host names under
-        which the web console may be reached.
-        """
         with contextlib.suppress(ValueError):
             name = urlsplit(f"//{host}").hostname or ""
             if name.lower() in self._names:
@@ -82,7 +76,7 @@ class RequestGuard:
 
 
 def _is_page_of(origin: str, host: str) -> bool:
-    """Return whether ``origin``, the Origin header of an HTTP request, has the same host name and port as ``host``."""
+    """Return whether the Origin header has the same host and port as the Host header."""
     try:
         return urlsplit(origin).netloc == host
     except ValueError:
@@ -90,9 +84,6 @@ def _is_page_of(origin: str, host: str) -> bool:
 
 
 def has_token(headers: Headers, token: str) -> bool:
-    """Return whether the Authorization header of an HTTP request contains the bearer token ``token``.
-
-    The comparison takes constant time, to prevent timing attacks.
-    """
+    """Return whether a request has the bearer ``token``. The comparison takes constant time."""
     given = headers.get("authorization", "").removeprefix("Bearer ")
     return hmac.compare_digest(given.encode("latin-1", "replace"), token.encode())

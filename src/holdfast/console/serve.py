@@ -1,6 +1,4 @@
-"""Runs the HTTP server of holdfast's web console, a page that shows the live status of locks. This module opens the
-listening socket, sets up the access token, and starts and stops the server.
-"""
+"""Opens the console's socket, sets up its access token, and runs its HTTP server."""
 
 from __future__ import annotations
 
@@ -29,10 +27,7 @@ MIN_TOKEN_LENGTH = 16
 
 
 class ListeningSocket(NamedTuple):
-    """The listening socket of the web console, together with the console's URL and settings.
-
-    Browsers can already connect before the web server runs; their requests wait until it does.
-    """
+    """The console's socket, URL and settings. Browsers can connect before the server runs, and wait until it does."""
 
     socket: socket.socket
     url: str
@@ -73,24 +68,19 @@ def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
 
 
 def serve(client: Client, listening: ListeningSocket) -> None:
-    """Serve holdfast's web console, a live status page for locks, on the socket ``listening``. Run until a
-    signal such as SIGINT arrives.
-    """
-    # Let Python switch threads more often. Otherwise, a thread that parses a large reply from the lock server
-    # would delay all HTTP requests.
+    """Serve the console until a signal such as SIGINT arrives."""
+    # Otherwise a thread that parses a large reply of the engine would delay all HTTP requests.
     sys.setswitchinterval(0.001)
     server_of(client, listening.settings).run(sockets=[listening.socket])
 
 
 def server_of(client: Client, settings: ConsoleSettings) -> uvicorn.Server:
-    """Create the uvicorn server for the web console, which shows the status of locks in a
-    browser. Requests are not logged.
-    """
+    """Return the console's uvicorn server. Requests are not logged."""
     return _Server(Console(client, settings))
 
 
 class _Server(uvicorn.Server):
-    """The HTTP server of the web console. On shutdown, it first disconnects all connected browser pages."""
+    """A server that disconnects the open pages before it shuts down."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
@@ -102,8 +92,7 @@ class _Server(uvicorn.Server):
         )  # fmt: skip
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        # The web server's shutdown waits for all browser connections to end, so disconnect
-        # the open console pages first.
+        # The shutdown waits for all connections to end.
         self._console.close()
         await super().shutdown(sockets)
 
@@ -128,7 +117,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _open(host: str, port: int | None) -> socket.socket:
-    """Open the listening socket of the web server. If ``port`` is None, try port 8642 first, and then any free port."""
+    """Open the listening socket. If ``port`` is None, try 8642, and then any free port."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     if port is None:
         with contextlib.suppress(OSError):

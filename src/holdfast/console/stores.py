@@ -1,6 +1,4 @@
-"""Lets holdfast's web console display the servers of replicated key-value stores, and move all data
-off a server ("drain" it).
-"""
+"""Shows the nodes of stores in the console, and drains them."""
 
 from __future__ import annotations
 
@@ -17,20 +15,16 @@ LOOK_S, MOVING_S = 5.0, 1.0
 
 
 class StoreOverview:
-    """A background poller that reads the status of key-value stores and sends it to the browsers
-    that show the web console.
-    """
+    """A poller that publishes the status of stores."""
 
     def __init__(self, client: Client, names: Sequence[str], publish: Callable[[str, Any], None]) -> None:
         self._client, self._names, self._publish = client, names, publish
-        # For each key-value store, this holds the error that ended the last attempt to change its list of servers.
+        # For each store, the error that ended its last change of nodes.
         self._troubles: dict[str, str] = {}
         self._closed = threading.Event()
 
     def start(self, active: threading.Event) -> None:
-        """Start a thread that polls the status of the key-value stores. It pauses while the
-        event ``active`` is not set.
-        """
+        """Start the polling thread. It pauses while ``active`` is not set."""
         if self._names:
             threading.Thread(target=self._follow, args=(active,), name="holdfast-console-stores", daemon=True).start()
 
@@ -39,10 +33,7 @@ class StoreOverview:
         self._closed.set()
 
     def plan(self, name: str, node: str) -> PlannedChange:
-        """Return a plan of the data that would be moved if ``node`` of the store ``name`` were drained (emptied).
-
-        Raises `Misuse` if the node cannot be drained.
-        """
+        """Return what draining ``node`` would move. Raises `Misuse` if it cannot be drained."""
         if name not in self._names:
             raise Misuse(
                 f"the web console was not started for the store {name!r}: restart the console with --store {name}"
@@ -50,13 +41,9 @@ class StoreOverview:
         return StoreAdmin(self._client, name).plan(drain=[node])
 
     def drain(self, name: str, node: str, epoch: int) -> None:
-        """Start moving all data off one server of a key-value store, in the background. ``name`` is the store,
-        and ``node`` is the server.
+        """Start draining ``node`` in the background. If that is interrupted, `holdfast store apply` continues it.
 
-        ``epoch`` is the version of the store's server list that the user last saw. Raises `Misuse` if
-        the list has changed since.
-
-        If the move is interrupted, `holdfast store apply` can continue it.
+        Raises `Misuse` if the store map has changed since ``epoch``, which the user has seen.
         """
         planned = self.plan(name, node)
         if planned.before.epoch != epoch or planned.before.moving:

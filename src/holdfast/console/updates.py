@@ -1,7 +1,4 @@
-"""Sends status updates to the browser tabs that show holdfast's web console.
-
-One thread polls the lock engine on behalf of all tabs. It stops polling while no tab is connected.
-"""
+"""Sends updates to the console's open pages. One thread polls the engine for all, and pauses while there is none."""
 
 from __future__ import annotations
 
@@ -19,23 +16,17 @@ from ..sync import Client
 from .collector import StatusCollector
 
 LINGER_S = 10.0
-"""How many seconds the web console keeps polling after its last browser tab has closed. If the user was only reloading
-the tab, the full status is then ready at once.
-"""
+"""How long polling goes on after the last page has closed, so that a reload finds the status ready."""
 
 SAMPLES, EVENTS = 900, 100
-"""How many chart points and events the web console keeps, to show recent history in a newly opened browser tab."""
+"""How many chart points and events are kept for a newly opened page."""
 
 MAX_UNSENT_UPDATES = 1000
-"""The maximum number of unsent updates for one browser tab of the web console. A tab that falls further behind is
-disconnected. It then reconnects and receives the full status.
-"""
+"""A page that falls further behind is disconnected. It then reconnects, and gets the whole status."""
 
 
 class OpenPage:
-    """A browser page that has the web console open. It tracks the messages still to be sent to the page, and
-    which locks the page shows.
-    """
+    """The messages still to be sent to a page, and the locks that it shows."""
 
     def __init__(self) -> None:
         self.messages: asyncio.Queue[str | None] = asyncio.Queue()
@@ -43,15 +34,12 @@ class OpenPage:
 
 
 class UpdateHub:
-    """Sends the status of locks, and all changes, to the pages that are open in browsers.
-
-    An instance belongs to one event loop. Other threads may only publish changes.
-    """
+    """Sends the status and its changes to pages. It belongs to one event loop; other threads may only publish."""
 
     def __init__(self, client: Client, *, probe: bool = False) -> None:
         self.pages: dict[str, OpenPage] = {}
         self.active = threading.Event()
-        """Set while any browser tab shows the web console, and for `LINGER_S` seconds after the last tab closes."""
+        """Set while a page is open, and for `LINGER_S` after that."""
         self._client, self._probe = client, probe
         self._loop = asyncio.get_running_loop()
         self._collector: StatusCollector | None = None
@@ -63,27 +51,21 @@ class UpdateHub:
         self._thread = threading.Thread(target=self._collect, name="holdfast-console", daemon=True)
 
     def start(self) -> None:
-        """Start the thread that polls the status of the locks, so that data are ready when a browser
-        first opens the web console.
-        """
+        """Start polling, so that data are ready for the first page."""
         self._wake()
         self._thread.start()
         self._leave()
 
     def close(self) -> None:
-        """Stop polling the lock engine, and disconnect all browsers that show the web console."""
+        """Stop polling, and disconnect all pages."""
         self._closed = True
         self.active.set()
         self.refresh()
         for page in self.pages.values():
             page.messages.put_nowait(None)
 
-    # The following methods serve the pages of the web console that are open in browsers.
-
     async def follow(self, name: str) -> AsyncGenerator[str]:
-        """Yield the server-sent events for the newly opened browser page ``name``: first the whole status of the
-        locks, and then each change.
-        """
+        """Yield the server-sent events for the new page ``name``: the whole status, and then each change."""
         page = self.pages[name] = OpenPage()
         self._wake()
         try:
@@ -101,23 +83,18 @@ class UpdateHub:
                 self._leave()
 
     def set_view(self, name: str, addresses: Sequence[str]) -> None:
-        """Record which locks are currently visible on the browser page with the id ``name``, so that their
-        status is polled most often.
-        """
+        """Note which locks are visible on the page ``name``."""
         if name in self.pages:
             self.pages[name].in_view = addresses
             self._update_view()
 
     def _update_view(self) -> None:
-        """Tell the web console's status collector which locks the open browser pages currently show, so that it
-        refreshes these most often.
-        """
         if self._collector is not None:
             self._collector.in_view = list(dict.fromkeys(one for page in self.pages.values() for one in page.in_view))
             self.refresh()
 
     def refresh(self) -> None:
-        """Trigger an immediate refresh of the status of the locks that the web console is showing in any browser."""
+        """Have the visible locks read at once."""
         if self._collector is not None:
             self._collector.follower.mailbox.post(Signal(NUDGE))
 
@@ -127,16 +104,12 @@ class UpdateHub:
         self.active.set()
 
     def _leave(self) -> None:
-        """Stop polling the lock server after `LINGER_S` seconds, because the last browser has disconnected. If a
-        browser connects before then, polling continues.
-        """
+        """Pause polling after `LINGER_S`, unless a page connects before."""
         if not self._closed:
             self._pause = self._loop.call_later(LINGER_S, self.active.clear)
 
     def publish(self, kind: str, data: Any) -> None:
-        """Send a status update to all connected browser pages, and keep it for pages that connect
-        later. Any thread may call this.
-        """
+        """Send an update to all pages, and keep it for later ones. Any thread may call this."""
         if kind == "locks":
             locks = {f"{one['kind']}:{one['name']}": json.dumps(one) for one in data["locks"]}
             change = partial(self._keep_locks, locks, data["gone"])
@@ -156,13 +129,8 @@ class UpdateHub:
             self._locks.pop(address, None)
 
     def _send(self, change: Callable[[], None], text: str) -> None:
-        """Send the server-sent event ``text`` to all connected browsers.
-
-        This method first runs ``change``, which applies the same event to the cached status of locks. Browsers that
-        connect later start from that cache.
-        """
-        # There must be no `await` between change() and the loop below, or a browser page that connects in
-        # between could miss the event.
+        """Apply ``change`` to the status that later pages start from, and send its event, ``text``, to all pages."""
+        # With an `await` before the loop, a page that connects in between could miss the event.
         change()
         for name, page in [*self.pages.items()]:
             if page.messages.qsize() < MAX_UNSENT_UPDATES:
@@ -172,9 +140,6 @@ class UpdateHub:
                 del self.pages[name]
 
     def _collect(self) -> None:
-        """Poll the status of locks in a loop, and send it to the connected browsers. Pause
-        while no browser is connected.
-        """
         collector = self._collector = StatusCollector(self._client.session, self.publish, probe=self._probe)
         while not self._closed:
             drive(collector.round())
@@ -188,8 +153,5 @@ def _event(kind: str, text: str) -> str:
 
 
 def _locks_as_json(locks: Sequence[str], gone: str) -> str:
-    """Combine the changed locks (``locks``) and the list of deleted ones (``gone``) into one JSON object.
-
-    Both arguments are already encoded as JSON.
-    """
+    """Join the changed and the deleted locks, which are JSON already, into one object."""
     return f'{{"locks":[{",".join(locks)}],"gone":{gone}}}'

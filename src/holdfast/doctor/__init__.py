@@ -1,7 +1,6 @@
-"""`holdfast doctor`: checks whether an engine, such as Redis or etcd, and this machine are fit for locks.
+"""`holdfast doctor`: checks whether an engine and this machine are fit for locks. It changes nothing.
 
-It changes nothing. Each engine has a ``health.py`` that reads the settings of its servers. This package has one module
-per engine, which evaluates those settings without any I/O.
+Each engine's ``health.py`` reads its settings, and its module here judges them without I/O.
 """
 
 from __future__ import annotations
@@ -29,19 +28,15 @@ RULES: dict[str, ModuleType] = {
     "postgres": postgres,
     "sqlite": sqlite,
 }
-"""Maps the name of an engine to the module that checks its settings. Engines that are not listed, such as MySQL, are
-checked by the module `document`.
+"""The module that judges each engine; `document` judges all others.
 
-Each module has a function ``judge``. It also has ``server_pause_s`` and ``failover_s`` if the engine reports these.
+Each has ``judge``, and ``server_pause_s`` and ``failover_s`` if the engine reports these.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class DoctorReport:
-    """The result of checking whether the servers and this machine are fit for locks.
-
-    It contains the measurements, and a list of problems and notes with the worst first.
-    """
+    """The measurements, and the findings with the worst first."""
 
     facts: EngineFacts
     machine: Machine
@@ -58,11 +53,10 @@ def examine(
     measure_s: float = MEASURE_S,
     watch_s: float = WATCH_S,
 ) -> DoctorReport:
-    """Check whether the servers of a lock engine, and this machine, are fit for locks. Return a report.
+    """Check an engine and this machine.
 
-    ``ttl_s`` is the length of the leases that you use; the default is the one in the URL, or 15 s. ``timeout_s`` limits
-    the wait for each reply. ``measure_s`` is how many seconds to spend measuring round trips. ``watch_s`` is how many
-    seconds to spend measuring how long this process gets stalled.
+    ``ttl_s`` is the TTL in use, by default the URL's or 15 s. ``timeout_s`` is for each reply. Round trips are measured
+    for ``measure_s``, and stalls of this process for ``watch_s``.
 
     Raises `Unavailable`, `Misuse` or `Unsupported` if the engine cannot be reached or used.
     """
@@ -79,9 +73,7 @@ def examine(
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether an engine, such as Redis or etcd, is configured safely for locks. Return the
-    results as a list of findings.
-    """
+    """Return the findings on an engine's settings."""
     if facts.engine == "memory":
         what, why = "this engine only works within one process", "other processes do not see its locks"
         return [note("scope", what, why, "to lock between processes, use the URL of a server, or sqlite://")]
@@ -90,9 +82,7 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
 
 def suggest_ttl(facts: EngineFacts, machine: Machine) -> TtlSuggestion:
-    """Suggest a TTL for leases, based on how long processes on ``machine`` were seen to stall, and on the round-trip
-    times to the servers in ``facts``.
-    """
+    """Suggest a TTL by the stalls of ``machine`` and the round trips in ``facts``."""
     rules = RULES.get(facts.engine)
     trips_s = [took_s for node in facts.nodes for took_s in node.trips_s]
     calls_s = [took_s / 2 for node in facts.nodes for took_s in node.pairs_s]

@@ -9,11 +9,7 @@ from .findings import Finding, fine, note, risky
 
 
 def judge(access: ServerAccess) -> list[Finding]:
-    """Return the findings of `holdfast doctor` on whether the servers require a password and use TLS.
-
-    A missing password or missing TLS is reported as a risk. If all servers are on this machine, it
-    is reported only as a note.
-    """
+    """Return the findings on passwords and TLS. A lack is risky, or only a note if all servers are on this machine."""
     missing = note if all(map(_is_loopback, access.hosts)) else risky
     found = [fine("password", "clients have to log in")]
     if not access.login:

@@ -1,4 +1,4 @@
-"""Checks whether a database in which holdfast stores its locks as JSON, such as MySQL, is safely configured."""
+"""Judges the settings of a document store, such as MySQL."""
 
 from __future__ import annotations
 
@@ -9,11 +9,6 @@ from .findings import Finding, fine, note, of_nodes, risky, unsafe
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether the settings of a database such as MySQL are safe for locks, and return the
-    findings for ``holdfast doctor``.
-
-    ``facts`` has the settings that were read from the database's servers.
-    """
     return of_nodes(facts.nodes, clock, datacenter, commits, primary, dumps)
 
 

@@ -7,18 +7,14 @@ from ..numbers import duration
 from .findings import Finding, fine, majority, note, number, of_nodes, risky, unknown, unreachable, unsafe
 
 MANY_COMMITS, FEW_SYNCS = 8, 4
-"""Thresholds for detecting an etcd server that runs with fsync turned off.
-
-A healthy server syncs its log before it commits. So fsync is reported as off if the server has synced at most once per
-``FEW_SYNCS`` commits. The check starts only after ``MANY_COMMITS`` commits, since fewer would prove nothing.
+"""A healthy server syncs before it commits. So fsync counts as off with at most one sync per ``FEW_SYNCS`` commits,
+once there are ``MANY_COMMITS``.
 """
 
 SLOW_SYNC_S, TOO_SLOW_SYNC_S = 0.01, 0.1
-"""The thresholds, in seconds, above which an etcd server's disk is reported as slow or as too slow. Both apply to the
-99th percentile of fsync times.
+"""The 99th percentiles of fsync at which a disk is slow, and too slow.
 
-etcd's documentation asks for less than 10 ms. At 100 ms, one fsync takes as long as etcd's heartbeat interval, so the
-cluster may replace its leader.
+etcd asks for less than 10 ms. 100 ms is its heartbeat interval, so the cluster may replace its leader.
 """
 
 FULL = 0.8
@@ -59,9 +55,7 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
 
 def cluster(members: list[NodeFacts]) -> list[Finding]:
-    """Check how many server failures an etcd cluster can survive. Also check that the connection URL lists all its
-    servers. Return the results as a list.
-    """
+    """Check how many failures the cluster survives, and whether the URL lists all members."""
     check = "cluster"
     readable = [node for node in members if not node.trouble]
     if len({node.says["cluster"] for node in readable if "cluster" in node.says}) > 1:

@@ -25,11 +25,7 @@ SEVERITIES: tuple[Severity, ...] = ("unsafe", "risky", "unknown", "note", "fine"
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One result of checking whether servers are safe for locks.
-
-    ``check`` is the name of the check. ``what`` says what was found, ``why`` what that means for locks, and ``fix``
-    what to change. ``where`` has the addresses of the servers that it concerns.
-    """
+    """The result of the check ``check``: ``what`` was found, ``why`` it matters, the ``fix``, and on which servers."""
 
     severity: Severity
     check: str
@@ -40,23 +36,14 @@ class Finding:
 
 
 def unsafe(check: str, what: str, why: str, fix: str) -> Finding:
-    """Return a check result of the severity "unsafe": locks can fail after an ordinary event, such as a restart."""
     return Finding("unsafe", check, what, why, fix)
 
 
 def risky(check: str, what: str, why: str, fix: str) -> Finding:
-    """Return a check result with the severity "risky". This severity means that locks normally work, but a rare event
-    such as a server crash can make them fail.
-    """
     return Finding("risky", check, what, why, fix)
 
 
 def unknown(check: str, what: str, why: str, fix: str) -> Finding:
-    """Return a check result with the severity "unknown", for a check that could not read the setting it needs.
-
-    ``check`` names the check. ``what`` says what could not be read, ``why`` says why it matters,
-    and ``fix`` says what to do.
-    """
     return Finding("unknown", check, what, why, fix)
 
 
@@ -71,10 +58,7 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run each function in ``checks`` on every reachable server in ``nodes``, and return the findings.
-
-    Identical findings are merged into one that lists all the servers concerned.
-    """
+    """Run ``checks`` on every reachable server. Identical findings become one that lists their servers."""
     readable = [node for node in nodes if node.says or node.unread]
     found: dict[Finding, list[str]] = {}
     for check in checks:
@@ -91,24 +75,15 @@ def by_severity(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
-    """Return the setting ``name`` of the server ``node`` as a number, or ``default`` if the server
-    reported no number for it.
-    """
+    """Return a setting as a number, or ``default`` if the server reported none."""
     try:
         return float(node.says[name])
     except (KeyError, ValueError):
         return default
 
 
-# The following checks of server health apply to several kinds of engine.
-
-
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Return a list with one warning about unreachable lock servers, or an empty list if all are reachable.
-
-    The argument ``enough`` is how many servers a lock needs. With fewer left, the warning is
-    "unsafe" rather than "risky".
-    """
+    """Return a finding if servers are unreachable: unsafe if fewer than ``enough`` are left, and else risky."""
     away = [node for node in facts.nodes if node.trouble]
     if not away:
         return []
@@ -124,12 +99,7 @@ def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
 
 
 def even(check: str, size: int, what: str) -> list[Finding]:
-    """Return a list with one note for `holdfast doctor` if a cluster has an even number of voting
-    servers, else an empty list.
-
-    The note says that one server fewer would tolerate as many failures. ``check`` names the check, and ``size`` is the
-    number of servers. ``what`` is the plural noun to use for them, such as "members".
-    """
+    """Return a note if ``size`` is even, since one voter fewer would tolerate as much. ``what`` is a plural noun."""
     if size % 2:
         return []
     return [
@@ -143,10 +113,9 @@ def even(check: str, size: int, what: str) -> list[Finding]:
 
 
 def majority(check: str, size: int, named: int, what: str) -> list[Finding]:
-    """Return the findings of ``holdfast doctor`` about a majority-based cluster of ``size`` servers: how many server
-    failures it tolerates, and whether the URL lists all its servers.
+    """Return how many failures ``size`` voters tolerate, and whether the URL, which has ``named`` of them, lists all.
 
-    ``named`` is the number of servers in the URL. ``what`` is what the messages call the servers, such as "members".
+    ``what`` is a plural noun for them, such as "members".
     """
     if size == 1:
         why = "while it is down, no lock can be acquired; if its disk is lost, so are all locks and stored values"
@@ -166,11 +135,7 @@ MAX_OFFSET_S = 1.0
 
 
 def clocks(nodes: Sequence[NodeFacts], why: str) -> list[Finding]:
-    """Check the servers' clocks, and return a finding for each one that differs from this machine's by more than
-    `MAX_OFFSET_S` seconds. Differences that may be measurement errors are ignored.
-
-    ``why`` is the text that explains to the user how a wrong clock affects locks on these servers.
-    """
+    """Return a finding for each clock that is certainly more than `MAX_OFFSET_S` off. ``why`` says what that does."""
     read = [node for node in nodes if node.clock is not None]
     if not read:
         return []

@@ -1,9 +1,6 @@
-"""Checks whether this machine and this process are fit for locks.
+"""Checks this machine for stalls, system sleep, unreliable clocks and CPU throttling.
 
-It looks for process stalls, system sleep, unreliable clocks and CPU throttling.
-
-You can also run `watch_pauses` in a thread of your own program. It then also measures the stalls that your program
-causes, through garbage collection and calls that hold the GIL.
+In a thread of your own program, `watch_pauses` also measures its garbage collections and calls that hold the GIL.
 """
 
 from __future__ import annotations
@@ -29,11 +26,7 @@ SLOW_CLOCKS = ("hpet", "acpi_pm", "jiffies", "refined-jiffies", "pit")
 
 
 class Pauses(NamedTuple):
-    """A measurement of how long this process was stalled, for example by the operating system or by garbage collection.
-
-    It is made by a thread that repeatedly sleeps for one millisecond. ``worst_s`` and ``p99_s`` are the maximum and the
-    99th percentile of the time by which it overslept. ``gc_worst_s`` is the duration of the longest garbage collection.
-    """
+    """The stalls of this process: by how much a sleep of 1 ms overslept, and the longest garbage collection."""
 
     watched_s: float
     sleeps: int
@@ -52,11 +45,7 @@ class NtpState(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """Measurements of what could make this machine miss a lease renewal: process stalls, system sleep, unreliable
-    clocks and CPU throttling.
-
-    Values that the machine does not report are None.
-    """
+    """What could make this machine miss a renewal. What it does not report is None."""
 
     pauses: Pauses
     suspended_s: float | None
@@ -66,21 +55,13 @@ class Machine:
     clock_source: str | None
     ntp: NtpState | None
     throttled_s: float | None
-    """The total number of seconds for which this container has been throttled by its CPU limit. None if the
-    system does not report it.
-    """
+    """How long this container has been throttled by its CPU limit in all."""
     throttled_share: float | None
-    """How often this container was throttled by its CPU limit, as a fraction of all CPU quota periods (cgroup
-    ``nr_throttled / nr_periods``).
-    """
+    """The cgroup's ``nr_throttled / nr_periods``."""
 
 
 def examine(watch_s: float) -> Machine:
-    """Measure what could make this machine miss a lease renewal, and return the results.
-
-    That covers process stalls, system sleep, the kernel's clock source, NTP synchronisation and CPU throttling. The
-    measurement takes ``watch_s`` seconds.
-    """
+    """Measure this machine, which takes ``watch_s``."""
     before_s = suspended_s()
     pauses = watch_pauses(watch_s)
     after_s = suspended_s()
@@ -97,14 +78,10 @@ def examine(watch_s: float) -> Machine:
 
 
 def watch_pauses(watch_s: float) -> Pauses:
-    """Measure for ``watch_s`` seconds how long this process is prevented from running.
-
-    The calling thread sleeps for a millisecond again and again, and records how much longer each sleep took.
-    """
+    """Sleep for a millisecond again and again for ``watch_s``, and return how much longer that took."""
     over: list[float] = []
     collections: list[float] = [0.0]
-    # The start time of the current garbage collection. If we missed the start, infinity makes the duration negative, so
-    # it never counts as the longest pause.
+    # When the current collection began. If that was missed, infinity keeps it from being the longest.
     began = math.inf
 
     def collected(phase: str, info: Mapping[str, Any]) -> None:
@@ -129,10 +106,7 @@ def watch_pauses(watch_s: float) -> Pauses:
 
 
 def suspended_s() -> float | None:
-    """Return how many seconds this machine has been suspended since it started.
-
-    The result is None if the system does not report it.
-    """
+    """Return how long this machine has been suspended since it started, or None if it does not tell."""
     # CLOCK_MONOTONIC stops while the machine is suspended, but CLOCK_BOOTTIME does not.
     if not hasattr(time, "CLOCK_BOOTTIME"):
         return None
@@ -140,7 +114,7 @@ def suspended_s() -> float | None:
 
 
 class _Timex(ctypes.Structure):
-    """The first fields of the kernel's ``struct timex``, which describes the state of the system clock."""
+    """The first fields of the kernel's ``struct timex``."""
 
     _fields_ = (
         ("modes", ctypes.c_uint), ("offset", ctypes.c_long), ("freq", ctypes.c_long), ("maxerror", ctypes.c_long),
@@ -156,8 +130,7 @@ def ntp_state() -> NtpState | None:
 
     The result is None if that cannot be read.
     """
-    # This calls Linux's adjtimex(2) with the field `modes` set to 0, which only reads the clock's
-    # state and needs no privileges.
+    # With `modes` 0, adjtimex(2) only reads, and needs no privileges.
     if sys.platform != "linux":
         return None
     try:
@@ -172,11 +145,7 @@ def ntp_state() -> NtpState | None:
 
 
 def throttling(stat: str | None) -> tuple[float, float] | None:
-    """Return for how many seconds a CPU limit has throttled a container, and in what fraction
-    of the scheduling periods.
-
-    ``stat`` is the content of the cgroup's file cpu.stat. Return None if it lacks these numbers.
-    """
+    """Return the throttled seconds and the share of throttled periods in a cgroup's cpu.stat, or None."""
     found = {name: int(value) for name, value in re.findall(r"^(\w+) (\d+)$", stat or "", re.MULTILINE)}
     if "nr_throttled" not in found:
         return None
@@ -200,14 +169,7 @@ def _text(path: str) -> str | None:
     return None
 
 
-# The following functions evaluate the measurements of this machine and report problems.
-
-
 def judge(machine: Machine) -> list[Finding]:
-    """Check whether this machine is fit for holding locks, and return the findings for `holdfast doctor`.
-
-    The checks look for stalled processes, system sleep, unreliable clocks and CPU throttling.
-    """
     return [
         *_pauses(machine.pauses),
         *_suspend(machine),

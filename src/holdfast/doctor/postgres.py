@@ -12,16 +12,10 @@ CLOCK_WHY = (
     "takes over, leases expire too early or too late, and new tokens may be lower than old ones"
 )
 SHORT_MS = 1000
-"""PostgreSQL timeouts such as ``statement_timeout`` are reported as risky if they are below this many milliseconds.
-
-Such a short timeout would cancel healthy statements that are just waiting for the disk, or for the row of a busy lock.
-"""
+"""A shorter timeout, such as ``statement_timeout``, would cancel statements that wait for the disk or a busy row."""
 
 SHORT_IDLE_S = 60.0
-"""`holdfast doctor` points out a PostgreSQL ``idle_session_timeout`` that is shorter than this many seconds.
-
-Such a short timeout would close healthy connections, such as the one on which holdfast waits for notifications.
-"""
+"""A shorter ``idle_session_timeout`` would close healthy connections, such as the one for signals."""
 
 FORGOTTEN_S = 600.0
 """A transaction that has been idle for longer was probably forgotten."""

@@ -1,7 +1,4 @@
-"""Checks whether a quorum of Redis servers is safe for locks.
-
-No server may be listed twice, and a majority of the servers must be reachable.
-"""
+"""Judges a quorum of Redis servers: none may be listed twice, and a majority must be reachable."""
 
 from __future__ import annotations
 
@@ -27,9 +24,7 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
 
 def duplicates(facts: EngineFacts) -> list[Finding]:
-    """Return a finding for each Redis server that appears more than once in the quorum's URL, even
-    under different addresses.
-    """
+    """Return a finding for each server that is in the URL twice, even under different addresses."""
     runs = Counter(node.says["run_id"] for node in facts.nodes if "run_id" in node.says)
     found: list[Finding] = []
     for run, times in runs.items():

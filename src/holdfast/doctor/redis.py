@@ -16,13 +16,12 @@ CLOCK_WHY = (
     "holder, or accept a former one"
 )
 FULL = 0.9
-"""`holdfast doctor` warns once Redis uses this fraction of its maxmemory. A full server refuses new locks."""
+"""The fraction of maxmemory from which there is a warning. A full server refuses new locks."""
 
 LONG_FORK_S = 0.1
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether the settings of Redis servers are safe for locks, and return the results."""
     found = unreachable(facts)
     if facts.says["deployment"] == "sentinel":
         found += sentinels(facts)
@@ -83,9 +82,7 @@ def serves(node: NodeFacts) -> Finding | None:
 
 
 def writes(node: NodeFacts) -> Finding | None:
-    """Check that a Redis server accepts writes. Return a description of the problem if it
-    refuses them, or else None.
-    """
+    """Return a finding if the server refuses writes."""
     needed, present = number(node, "min-replicas-to-write"), number(node, "min_slaves_good_slaves")
     if "min_slaves_good_slaves" in node.says and present < needed:
         return unsafe(
@@ -277,12 +274,6 @@ def idle(node: NodeFacts) -> Finding | None:
     )
 
 
-# The following functions estimate the server's delays, from which `holdfast doctor` suggests a lease length.
-
-
 def server_pause_s(facts: EngineFacts) -> float:
-    """Return how many seconds a Redis server was blocked when it last forked, for example to save a snapshot.
-
-    ``facts`` has the statistics read from each server. With several servers, return the longest time.
-    """
+    """Return the longest time for which a server's last fork, as for a snapshot, has blocked it."""
     return max((number(node, "latest_fork_usec") / 1e6 for node in facts.nodes), default=0.0)

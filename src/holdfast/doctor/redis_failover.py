@@ -1,4 +1,4 @@
-"""Checks the replicas and sentinels of a Redis deployment, to find out what happens to locks if its primary fails."""
+"""Judges Redis's replicas and sentinels: what happens to locks if the primary fails."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
 
 
 def unread_replicas(node: NodeFacts) -> Finding | None:
-    """Return a warning if the settings of the Redis replica ``node`` could not be read. Otherwise return None."""
+    """Return a finding if the replica's settings could not be read."""
     if "settings" not in node.unread:
         return None
     return unknown(
@@ -85,7 +85,7 @@ def unread_replicas(node: NodeFacts) -> Finding | None:
 
 
 def sentinels(facts: EngineFacts) -> list[Finding]:
-    """Check whether enough Redis sentinels are running for an automatic failover, and return the findings."""
+    """Check whether enough sentinels run for a failover."""
     says, check = facts.says, "sentinels"
     named, answering = int(says["sentinels"]), int(says["sentinels_answering"])
     known = int(says.get("num-other-sentinels", 0)) + 1
@@ -116,11 +116,8 @@ def sentinels(facts: EngineFacts) -> list[Finding]:
 
 
 def failover_s(facts: EngineFacts) -> float | None:
-    """Estimate how many seconds it takes to replace a failed Redis primary. Return None if
-    there is no automatic failover.
-    """
-    # Redis Sentinel declares a primary dead after `down-after-milliseconds`. Choosing a new one
-    # takes about two more seconds.
+    """Estimate the time to replace a failed primary, or return None if that is not automatic."""
+    # After this time, the sentinels need about two more seconds to choose a new primary.
     if "down-after-milliseconds" in facts.says:
         return float(facts.says["down-after-milliseconds"]) / 1000 + 2
     timeouts_ms = [

@@ -1,4 +1,4 @@
-"""Checks whether a SQLite file is safe for storing locks. For example, it must not be on a network file system."""
+"""Judges an SQLite file: its file system, its permissions and the free space."""
 
 from __future__ import annotations
 
@@ -13,9 +13,6 @@ CORRECTED = ((3, 44, 6), (3, 50, 7))
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether a SQLite file is suitable for storing locks, for example by its file system, permissions and free
-    disk space. Return the findings for `holdfast doctor`.
-    """
     return of_nodes(facts.nodes, file_system, version, writable, permissions, space, log, layout, durability)
 
 

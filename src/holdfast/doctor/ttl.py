@@ -1,11 +1,8 @@
-"""Suggests a lease length, based on measured round-trip times and on how long the client and
-server processes can freeze.
+"""Suggests a TTL by the measured round trips and pauses.
 
-A renewal starts after about a third of a lease. It must finish before the lease ends, less a margin for clock drift. In
-the worst case, a renewal takes one freeze of the client, one freeze of the server, and its own round trips.
-
-The suggestion allows twice that time, because the first attempt may hang on a dead connection. The client gives up on
-an attempt after half of the lease's remaining time, which leaves the other half for a retry.
+A renewal starts after about a third of a lease, and must finish before its end, less a margin for drift. At worst it
+takes a pause of the client, a pause of the server, and its round trips. The suggestion allows twice that, because the
+first attempt may hang on a dead connection, and is given up after half of the remaining time.
 """
 
 from __future__ import annotations
@@ -21,23 +18,18 @@ TRIPS = 4
 """How many round trips a renewal may need: to connect, to log in, to renew, and one to spare."""
 
 PAUSE_TIMES, LEAST_PAUSE_S = 10, 1.0
-"""To suggest a lease length, assume that a process can stall ten times as long as was measured, and for at least one
-second. The measurement takes only seconds, so it misses rare, long stalls.
+"""A process is assumed to stall ten times as long as was measured, and at least 1 s: a short watch misses rare stalls.
 """
 
 REMAINING_SHARE = 1 - DRIFT_SHARE - RENEW_SHARE * (1 + JITTER)
-"""The fraction of a lease's duration that is still left, in the worst case, when its renewal begins."""
+"""The fraction of a lease that is left, at worst, when its renewal begins."""
 
 ROUND_TTLS_S = (0.5, 1, 2, 3, 5, 8, 10, 15, 20, 30, 45, 60, 90, 120, 180, 300, 600)
 LONG_S = 60.0
 
 
 class TtlSuggestion(NamedTuple):
-    """A suggested lease length, and the measured delays that it is based on: process pauses and network round trips.
-
-    ``least_s`` is the shortest lease that can be renewed in time despite those delays. ``ttl_s`` is the suggestion:
-    ``least_s`` rounded up, within the engine's limits.
-    """
+    """A TTL and the delays behind it. ``ttl_s`` is ``least_s``, the shortest safe one, rounded up within the limits."""
 
     ttl_s: float
     least_s: float
@@ -45,16 +37,12 @@ class TtlSuggestion(NamedTuple):
     server_pause_s: float
     trips_s: float
     failover_s: float | None
-    """The estimated seconds that it takes to replace a failed primary server. None if no
-    automatic failover is known.
-    """
+    """The estimated time to replace a failed primary, or None if no automatic failover is known."""
     outlasts_s: float | None
-    """How many seconds a lease must last to survive a server failover. None if no automatic failover is known."""
+    """How long a lease must last to survive that."""
 
     def in_words(self) -> str:
-        """Return a line of text that shows how the shortest safe lease length was calculated from process
-        pauses and network round trips.
-        """
+        """Return how ``least_s`` follows from the pauses and round trips."""
         parts = {
             "a pause of the client": self.pause_s,
             "a pause of the server": self.server_pause_s,
@@ -73,9 +61,6 @@ def suggest(
     least_ttl_s: float = 0.0,
     most_ttl_s: float | None = None,
 ) -> TtlSuggestion:
-    """Suggest a lease length that leaves enough time for renewals, given the measured process pauses
-    and network round-trip times.
-    """
     pause_s = max(LEAST_PAUSE_S, PAUSE_TIMES * worst_pause_s)
     trips_s = TRIPS * trip_p99_s
     needs_s = pause_s + server_pause_s + trips_s
@@ -88,12 +73,7 @@ def suggest(
 
 
 def judge(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_s: float | None) -> list[Finding]:
-    """Check that a lease of ``ttl_s`` seconds is long enough to be renewed in time, and that the engine
-    allows it. Return the findings.
-
-    ``suggestion`` is the recommended lease length for this machine and network. ``least_ttl_s`` and
-    ``most_ttl_s`` are the engine's limits.
-    """
+    """Check that ``ttl_s`` leaves time for renewals, and is within the engine's limits."""
     check, found = "ttl", list[Finding]()
     if ttl_s < least_ttl_s or (most_ttl_s is not None and ttl_s > most_ttl_s):
         limit = f"{least_ttl_s:g} or more" if ttl_s < least_ttl_s else f"{most_ttl_s:g} or less"

@@ -6,17 +6,14 @@ from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, fine, majority, note, number, of_nodes, risky, unknown, unreachable, unsafe
 
 MAX_TICK_MS = 2000
-"""The highest ZooKeeper tickTime that is safe for locks, in milliseconds.
+"""The highest safe tickTime.
 
-A session must not expire before the leases that depend on it, so holdfast gives each session one spare second.
-ZooKeeper's servers tell their leader about active sessions only every half tick. With a tick of 2000 ms, that delay
-uses up the whole spare second.
+A session has one spare second, so that it does not expire before its leases. Servers tell their leader of active
+sessions only every half tick, which at 2000 ms uses up that second.
 """
 
 FEW_SYNCS = 10
-"""If a ZooKeeper server has logged this many batches of writes without a single fsync, `holdfast doctor` concludes
-that syncing is switched off.
-"""
+"""After this many batches of writes without an fsync, syncing counts as off."""
 
 WHITELIST_FIX = "set 4lw.commands.whitelist=srvr,conf,mntr on the servers"
 
@@ -62,9 +59,7 @@ def session(facts: EngineFacts) -> list[Finding]:
 
 
 def ensemble(size: int, servers: list[NodeFacts]) -> list[Finding]:
-    """Check how many of the ``size`` servers of a ZooKeeper ensemble can fail before locks stop working, and whether
-    the connection URL lists all of them. Return the findings for `holdfast doctor`.
-    """
+    """Check how many of ``size`` servers may fail, and whether the URL lists all of them."""
     check = "ensemble"
     if any(node.says.get("mode") == "standalone" for node in servers):
         return majority(check, 1, 1, "servers")
@@ -81,9 +76,7 @@ def ensemble(size: int, servers: list[NodeFacts]) -> list[Finding]:
 
 
 def access(facts: EngineFacts) -> list[Finding]:
-    """Return the problems that `holdfast doctor` found with access to ZooKeeper: the chroot path in the URL does not
-    exist, or the user may not read holdfast's nodes.
-    """
+    """Return findings if the URL's chroot does not exist, or the user may not read holdfast's nodes."""
     found: list[Finding] = []
     if facts.says.get("chroot") == "missing":
         found.append(

@@ -1,3 +1,1 @@
-"""Reports the current state of an engine: the leaders of elections, the members of groups, and who
-holds or waits for each lock.
-"""
+"""An engine's status: leaders, members, owners of partitions, and who holds or waits for each lock."""

@@ -14,10 +14,7 @@ from .partitions import PartitionsStatus
 
 
 def document(view: Overview, everything: bool = False) -> dict[str, Any]:
-    """Return ``view``, a status report on locks, elections, groups and partitions, as a JSON-serializable dict.
-
-    If ``everything`` is true, also include the owner of each partition.
-    """
+    """Return ``view`` as a dict for JSON. With ``everything``, it has the owner of each partition."""
     return {
         "elections": [
             {
@@ -122,10 +119,7 @@ def text(payload: bytes) -> str:
 
 
 def document_pieces(view: Overview, everything: bool, pages: Iterable[Sequence[Snapshot]]) -> Iterator[str]:
-    """Yield the output of ``holdfast status --json`` as chunks of indented JSON text.
-
-    ``view`` is the lock server's status, including the first page of its locks. ``pages`` yields the remaining pages.
-    """
+    """Yield the text of ``status --json`` in pieces. ``view`` has the first page of locks, and ``pages`` the others."""
     for number, (name, part) in enumerate(document(view, everything).items()):
         yield ("," if number else "{") + f"\n  {json.dumps(name)}: "
         if name != "locks":

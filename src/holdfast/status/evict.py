@@ -13,9 +13,7 @@ from .overview import look_at_turnstiles
 
 
 class FoundClaim(NamedTuple):
-    """A lock request that is to be removed by force. ``claim`` is the request, and ``turnstile`` is the lock
-    that it holds or waits for.
-    """
+    """A claim to evict, and its turnstile."""
 
     turnstile: Turnstile
     claim: ClaimView
@@ -24,13 +22,9 @@ class FoundClaim(NamedTuple):
 def find_claims(
     client: Client, kind: str, name: str, *, token: int | None = None, include_waiting: bool = False
 ) -> list[FoundClaim]:
-    """Return the entries in the queue of the lock ``name``, by default only those of its holders. ``kind`` is the type
-    of lock, such as "lock", "semaphore" or "election".
+    """Return the admitted claims of a turnstile, with ``include_waiting`` all, and with ``token`` only that one.
 
-    With ``include_waiting``, return the waiters too. With ``token``, return only the holder or waiter
-    that has this fencing token.
-
-    An empty ``name`` gives an empty list. Raise `Misuse` if ``name`` is too long.
+    An empty ``name`` gives an empty list. Raises `Misuse` if it is too long.
     """
     if name:
         check_name(name)
@@ -43,11 +37,7 @@ def find_claims(
 
 
 def evict(client: Client, chosen: list[FoundClaim]) -> Iterator[ClaimView]:
-    """Remove clients from the queues of locks, and yield each removed claim (place in a queue).
-
-    The last claim in a queue is removed first. Otherwise a waiting client could get the lock just before its claim is
-    removed.
-    """
+    """Evict claims, and yield each. The last of a queue goes first, or a waiter could be admitted meanwhile."""
     for turnstile, claim in reversed(chosen):
         drive(remove_claim(client.session, turnstile, claim.id))
         yield claim

@@ -1,6 +1,6 @@
-"""Polls an engine for the status of its locks, elections and groups, and reports what changes.
+"""Polls an engine's status, also through outages, and reports what changes.
 
-A change that is undone between two polls goes unnoticed. Polling continues while the engine is down.
+A change that is undone between two polls goes unnoticed.
 """
 
 from __future__ import annotations
@@ -26,22 +26,17 @@ PATIENCE_S = 1.0
 """How long the engine may take to answer before an outage is reported."""
 
 MOST_LOCKS = 100
-"""The maximum number of locks whose status is fetched in each poll. That is enough to fill a terminal screen."""
+"""How many locks a poll reads: enough to fill a terminal."""
 
 LEAST_S = 0.1
-"""The shortest time, in seconds, between two polls of the engine, however many change notifications arrive."""
+"""The shortest time between two polls, however many signals arrive."""
 
 BUSY_SHARE = 0.2
-"""The largest fraction of the time that may be spent polling the engine for its status. Slow polls are spaced further
-apart, so that watching many locks does not overload the engine.
-"""
+"""The largest fraction of the time spent on polling, so that watching many locks does not overload the engine."""
 
 
 GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
-"""A function that fetches a status report on an engine's locks, elections and groups.
-
-Its first argument keeps estimates of lease TTLs between calls. The second is the timeout for each request, in seconds.
-"""
+"""Reads the status, given the estimates of TTLs and the timeout of each request in seconds."""
 
 
 class StatusEvent(NamedTuple):
@@ -67,12 +62,10 @@ class StatusEvent(NamedTuple):
 
 
 class StatusFollower:
-    """Polls a lock server for the status of its locks and leader elections, and reports what changes.
+    """A poller of the status. ``view`` is what the last `look` has read.
 
-    Call `look` to poll once. The attribute ``view`` holds the latest full status.
-
-    Only names that start with ``prefix`` are included, and at most `MOST_LOCKS` locks. The optional callback ``see``
-    replaces the function that fetches the status.
+    It has only names that start with ``prefix``, and at most `MOST_LOCKS` locks. ``see`` replaces the function that
+    reads the status.
     """
 
     def __init__(
@@ -91,11 +84,9 @@ class StatusFollower:
         self._took_s = 0.0
 
     async def look(self) -> list[StatusEvent]:
-        """Read the status of the engine's locks, elections and groups. Return a `StatusEvent` for each
-        change since the last call.
+        """Read the status, and return the changes since the last call.
 
-        If the engine is down, that is reported as a `StatusEvent` too, and no exception is raised. Of holdfast's
-        errors, only `Misuse` and `Unsupported` reach the caller.
+        An outage is an event too. Of holdfast's errors, only `Misuse` and `Unsupported` are raised.
         """
         runtime = self._session.runtime
         self._looked_at = runtime.now()
@@ -112,9 +103,7 @@ class StatusFollower:
         return [*self._back(), *changes(before, view)]
 
     async def wait(self) -> None:
-        """Wait until it is time to poll the engine again: either it has announced a change, or
-        the polling interval is over.
-        """
+        """Wait until the engine signals a change, or the next poll is due."""
         runtime = self._session.runtime
         rest_s = max(LEAST_S, self._took_s / BUSY_SHARE)
         signal = await runtime.wait_signal(self.mailbox, self._looked_at + max(self._every_s, rest_s))
@@ -130,11 +119,7 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Update our subscriptions to the lock server's change notifications, to match the status report ``view``.
-
-        ``view.announcing`` lists the items that can send notifications, such as elections. Subscribe to those, and
-        unsubscribe from items that are no longer listed.
-        """
+        """Subscribe to the signals of ``view.announcing``, and of nothing else."""
         if not self._session.engine.capabilities.signals:
             return
         there = {turnstile.address: turnstile for turnstile in view.announcing}
@@ -161,12 +146,7 @@ class StatusFollower:
 
 
 def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
-    """Compare two status reports on a cluster, and return an event for each change, such as a new leader
-    or a process that has left.
-
-    If ``before`` is None, all leaders, members and owners of partitions in ``now`` are reported as new. Past failovers
-    are not reported then.
-    """
+    """Return an event for each change. If ``before`` is None, everything but past failovers is reported as new."""
     was = before or Overview(now.at)
     found = [*_leaders(was, now), *_memberships(was, now), *_moves(was, now), *_failovers(before, now)]
     return [StatusEvent(now.at, *one) for one in found]
@@ -214,11 +194,7 @@ def _members(view: Overview) -> Iterator[tuple[str, dict[str, MemberStatus]]]:
 
 
 def _moves(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:
-    """Yield "moved" events for the partitions of a workload that went from one worker process to another. ``was`` and
-    ``now`` are the old and new status reports.
-
-    There is one event for each pair of old and new owner.
-    """
+    """Yield a "moved" event for each pair of old and new owner."""
     for name, (old, new) in _paired(was.partitions, now.partitions).items():
         former = {place.partition: place.owner for place in old.places} if old else {}
         present = {place.partition: place.owner for place in new.places} if new else {}
@@ -246,15 +222,11 @@ def _failovers(was: Overview | None, now: Overview) -> Iterator[tuple[str, str, 
 
 
 def _identity(failover: Failover) -> tuple[str, str, tuple[ChangeStep, ...]]:
-    """Return a key that identifies ``failover``, such as a change of leader, across repeated polls of the server. The
-    key stays the same while the failover progresses.
-    """
+    """Return a key for ``failover`` that stays the same while it progresses."""
     return failover.address, failover.change.what, failover.change.steps[:1]
 
 
 def _paired(old: Iterable[T], new: Iterable[T]) -> Mapping[str, tuple[T | None, T | None]]:
-    """Match the items of ``old`` and ``new`` by name. Return a mapping from each name to a pair (old item, new item),
-    with None for a missing one.
-    """
+    """Map each name to its old and its new item, with None for a missing one."""
     was, now = {one.name: one for one in old}, {one.name: one for one in new}
     return {name: (was.get(name), now.get(name)) for name in sorted(was.keys() | now.keys())}

@@ -12,9 +12,7 @@ from ..core.session import Session
 from ..model import NEVER_S, Listed, Turnstile, is_named
 
 FLEET = ("election", "group", "partitions", "partition")
-"""The kinds of objects that a status listing always shows in full. All other kinds count as ordinary locks, and the
-caller can limit how many of those are listed.
-"""
+"""The kinds that are always listed in full. All others count as locks, whose number the caller can limit."""
 
 
 class LockTotals(NamedTuple):
@@ -30,33 +28,23 @@ NONE = LockTotals()
 
 @dataclass(frozen=True, slots=True)
 class FoundTurnstiles:
-    """The result of listing what is in use on a coordination server: locks, leader elections, process groups
-    and partitioned workloads.
-    """
+    """The turnstiles that are in use on an engine."""
 
     fleet: Sequence[Turnstile]
-    """Everything in use on the engine that coordinates a fleet of processes: leader elections, groups, and work that
-    is split into partitions. The list is sorted by ``kind:name``.
-    """
+    """Those of the kinds in `FLEET`, sorted by ``kind:name``."""
     locks: Sequence[Listed]
     """The locks, those with the most waiters first. Their number may be limited."""
     unlisted: LockTotals
-    """How many locks were left out because the caller limited the length of the list, and how many
-    holders and waiters they have.
-    """
+    """The totals of the locks that were left out."""
 
 
 async def find(
     session: Session, prefix: str = "", most: int | None = None, patience_s: float | None = None
 ) -> FoundTurnstiles:
-    """List the locks, leader elections, process groups and partitioned workloads that are in use on the server.
+    """List the turnstiles in use, with at most ``most`` locks.
 
-    ``prefix`` filters them by name: both "night" and "election:night" match ``election:nightly``. A matching workload
-    is listed with all its partitions.
-
-    ``most`` limits only the number of ordinary locks.
-
-    Raise `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own timeout.
+    Both "night" and "election:night" are a ``prefix`` of ``election:nightly``. A set of partitions comes with all its
+    partitions. Raises `Unavailable` if a request takes longer than ``patience_s``, by default the client's.
     """
     seen: set[str] = set()
     fleet: list[Turnstile] = []
@@ -82,7 +70,7 @@ async def find(
 
 
 def give_up_at(session: Session, patience_s: float | None) -> float:
-    """Return the deadline for a request that may take ``patience_s`` seconds from now, or infinity if that is None."""
+    """Return the deadline of a request, or infinity if ``patience_s`` is None."""
     return NEVER_S if patience_s is None else session.runtime.now() + patience_s
 
 
@@ -97,12 +85,7 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the per-partition locks of the jobs in the search result ``fleet``, if the search
-    for ``prefix`` missed them.
-
-    A job's locks are named differently from the job. For example, the prefix "partitions:mail" matches the job "mail",
-    but not its lock "partition:mail/0".
-    """
+    """Yield the partitions in ``fleet`` that ``prefix`` missed: "partitions:mail" does not match "partition:mail/0"."""
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):
             yield from (partition_turnstile(one.name, partition) for partition in range(one.capacity))

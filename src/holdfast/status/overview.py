@@ -1,8 +1,6 @@
-"""Builds a status report for a whole engine: leaders, group members, owners of partitions,
-and who waits for which lock.
+"""Gathers the status of a whole engine.
 
-The report is read in several requests, so it is not a consistent snapshot. It is meant for people, and programs should
-not base decisions on it. The number of locks can be limited to those with the most waiters.
+It is read in several requests, so it is no consistent snapshot, and programs should not base decisions on it.
 """
 
 from __future__ import annotations
@@ -28,20 +26,15 @@ from .partitions import PartitionsStatus
 T = TypeVar("T")
 
 RECORDED = ("election", "partitions")
-"""The kinds of objects that store a record on the engine, in addition to their locks.
-
-An election records who its leader is. A set of partitions records which process should own each partition. The record
-is stored under the object's full name, such as ``election:nightly``.
-"""
+"""The kinds that have a cell under their address: the leader's record, or the assignment of partitions."""
 
 
 @dataclass(frozen=True, slots=True)
 class ElectionStatus:
     """An election: its leader, and the candidates in the order in which they will lead.
 
-    ``since_s`` is how many seconds the leader has led, or None if that is unknown. ``payload`` is application data that
-    the leader has published. ``state`` is a text about what the leader is doing; for example, `holdfast lead` reports
-    the state of its command there.
+    ``since_s`` is how long the leader has led, if that is known. ``payload`` and ``state`` are what it has published;
+    `holdfast lead` reports the state of its command there.
     """
 
     name: str
@@ -54,7 +47,7 @@ class ElectionStatus:
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """A named group of cooperating processes, with its members in the order in which they joined."""
+    """A group, with its members in the order in which they joined."""
 
     name: str
     members: tuple[MemberStatus, ...]
@@ -62,7 +55,7 @@ class GroupStatus:
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """A record of one failover: a new leader was elected, or parts of a workload passed to other processes."""
+    """The record of a change of leader, or of owners of partitions."""
 
     kind: str
     name: str
@@ -74,19 +67,13 @@ class Failover:
 
     @property
     def at(self) -> float:
-        """When the failover was completed, in seconds since 1970. The time comes from a client's
-        clock, not from the server's.
-        """
+        """When the failover was completed, in seconds since 1970 by a client's clock."""
         return self.change.steps[-1].at if self.change.steps else 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """A status report on one coordination server: its locks, leader elections, process groups
-    and partitioned workloads.
-
-    ``at`` is roughly when the report was collected, in seconds since 1970.
-    """
+    """The status of an engine. ``at`` is roughly when it was read, in seconds since 1970."""
 
     at: float
     elections: tuple[ElectionStatus, ...] = ()
@@ -97,17 +84,13 @@ class Overview:
     """Recorded changes, the latest first."""
 
     announcing: tuple[Turnstile, ...] = ()
-    """The groups and similar objects in this report that announce their changes. The engine notifies subscribers
-    whenever a member joins or leaves one of them.
-    """
+    """The turnstiles for which the engine signals each joining and leaving."""
 
     unseen: LockTotals = NONE
-    """How many locks were left out of this report to limit its size, and how many holders and waiters they have."""
+    """The totals of the locks that were left out."""
 
     read_at: float = 0.0
-    """When this report was fetched, in seconds on the client's monotonic clock. It is used to measure
-    the time between two reports.
-    """
+    """When this was read, by the client's monotonic clock."""
 
     @property
     def is_empty(self) -> bool:
@@ -121,16 +104,10 @@ async def gather(
     patience_s: float | None = None,
     most: int | None = None,
 ) -> Overview:
-    """Fetch a status report on the locks, leader elections and groups whose names start with ``prefix``.
+    """Read the status of what starts with ``prefix``, with the ``most`` locks that have the most waiters.
 
-    ``prefix`` may include the kind, as in ``election:night``. If it is the complete ``kind:name`` of an election or
-    partitioned job, that one is looked up even if nobody takes part.
-
-    ``most`` limits the number of locks, keeping those with the most waiters. ``patience_s`` is the timeout of each
-    request; exceeding it raises `Unavailable`.
-
-    ``lengths`` estimates each lease's TTL from the results of earlier calls. When polling, pass
-    the same object every time.
+    The whole ``kind:name`` of an election or of partitions finds them even without members. A request that exceeds
+    ``patience_s`` raises `Unavailable`. When polling, pass the same ``lengths`` each time.
     """
     return await look_at(session, await find(session, prefix, most, patience_s), prefix, lengths, patience_s)
 
@@ -142,12 +119,7 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Fetch a status report on ``found``, the locks and leader elections that a search for
-    the name ``prefix`` returned.
-
-    ``patience_s`` is the timeout of each request. ``lengths`` estimates each lease's TTL from the results of earlier
-    calls. When polling, pass the same object every time.
-    """
+    """Read the status of what the search for ``prefix`` has ``found``. The options are those of `gather`."""
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
     addresses = {turnstile.address for turnstile in found.fleet if turnstile.kind in RECORDED}
@@ -163,29 +135,20 @@ async def look_at(
 
 
 def _set_of(partition: str) -> str:
-    """Return the name of a workload, given the name of one of its partitions: ``orders/12`` gives ``orders``."""
+    """Return ``orders`` for ``orders/12``."""
     return partition.rpartition("/")[0]
 
 
 async def look_at_turnstiles(
     session: Session, turnstiles: Sequence[Turnstile], patience_s: float | None = None
 ) -> list[Snapshot]:
-    """Fetch a snapshot of the holders and waiters of each lock in the list ``turnstiles``. Locks that
-    are not in use are left out.
-
-    ``patience_s`` is the timeout of each request.
-    """
+    """Return snapshots of the turnstiles that are in use. ``patience_s`` is the timeout of each request."""
     replies = await _call_in_batches(session, [session.engine.look(turnstile) for turnstile in turnstiles], patience_s)
     return [snapshot for snapshot in replies if snapshot.claims]
 
 
 async def read_records(session: Session, addresses: Sequence[str], patience_s: float | None = None) -> dict[str, bytes]:
-    """Read the values that the lock server stores under the keys ``addresses``, and return them as a dict. Keys
-    without a value are left out.
-
-    For example, the key ``election:nightly`` holds details about the leader of that election. ``patience_s`` is
-    the timeout of each request.
-    """
+    """Return the values of the cells at ``addresses`` that have one. ``patience_s`` is the timeout of each request."""
     if not session.engine.capabilities.cells:
         return {}
     replies = await _call_in_batches(session, [session.engine.read(address, []) for address in addresses], patience_s)
@@ -205,11 +168,7 @@ def summarize(
     cells: Mapping[str, bytes],
     lengths: LeaseLengths,
 ) -> Overview:
-    """Build a status report from raw data that was read from the lock server at the time ``at``.
-
-    ``snapshots`` has the holders and waiters of each lock. ``cells`` has the values stored on the server, such as
-    details about an election's leader. ``lengths`` estimates the TTLs of leases, to spot late renewals.
-    """
+    """Build the status from the snapshots and the values of cells that were read at the time ``at``."""
     records = {
         address.partition(":")[2]: LeadershipRecord.load(value)
         for address, value in cells.items()
@@ -257,9 +216,7 @@ def _election(snapshot: Snapshot, lengths: LeaseLengths, record: LeadershipRecor
 
 
 def _assignment(value: bytes | None) -> Assignment:
-    """Decode the stored table that says which worker process should own each partition of a workload. Return an empty
-    table if ``value`` is missing or unreadable.
-    """
+    """Decode an assignment. Return an empty one if ``value`` is missing or unreadable."""
     with contextlib.suppress(HoldfastError, ValueError, TypeError, LookupError):
         if value is not None:
             return Assignment.load(value)

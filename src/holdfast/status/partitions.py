@@ -1,8 +1,4 @@
-"""Reports the status of work that is split into partitions: which process owns each partition, and which one should.
-
-The actual owner is the process that holds the partition's lock. The intended owner comes from an assignment
-that is stored on the engine.
-"""
+"""The status of partitions: who owns each by its turnstile, and who should by the assignment."""
 
 from __future__ import annotations
 
@@ -21,13 +17,9 @@ from .members import MemberStatus
 
 @dataclass(frozen=True, slots=True)
 class PartitionStatus:
-    """The status of one partition. A partition is a piece of shared work that belongs to only one process at a time.
+    """A partition, with its ``owner`` and the member that should own it, ``wanted``. Either may be empty.
 
-    ``owner`` names the process that owns it, and ``wanted`` the one that should. Either is empty if there is no such
-    process. ``handing_over`` is true while the partition moves to another owner.
-
-    ``load`` is how busy an owner has reported the partition to be, in a unit that the application chooses. It is
-    None if there was no report.
+    ``handing_over`` is true while it moves. ``load`` is what an owner has reported, in the application's unit, or None.
     """
 
     partition: int
@@ -60,11 +52,10 @@ class MemberPartitions:
 
 @dataclass(frozen=True, slots=True)
 class PartitionsStatus:
-    """The status of a workload that is split into partitions: its worker processes, and which
-    worker owns each partition.
+    """A set of partitions and its members.
 
-    ``count`` is the number of partitions, or 0 if unknown. ``epoch`` is the version number of their assignment to
-    workers. ``declined`` maps a partition's number to the workers that cannot process it.
+    ``count`` is 0 if unknown. ``epoch`` is the assignment's version. ``declined`` maps a partition to the members that
+    have declined it.
     """
 
     name: str
@@ -76,7 +67,7 @@ class PartitionsStatus:
 
     @property
     def handed_over(self) -> tuple[PartitionStatus, ...]:
-        """The partitions of this workload that are being handed over from one worker process to another."""
+        """The partitions that are between two owners."""
         return tuple(place for place in self.places if place.handing_over)
 
     @property
@@ -87,17 +78,12 @@ class PartitionsStatus:
 def summarize(
     name: str, members: Sequence[MemberStatus], count: int, held: Mapping[int, Snapshot], assignment: Assignment
 ) -> PartitionsStatus:
-    """Build a status report on a workload that worker processes share. The workload is called ``name``,
-    and has ``count`` partitions.
-
-    ``members`` are the workers. ``assignment`` says who should own each partition. A worker actually owns a partition
-    while it holds that partition's lock. ``held`` has snapshots of the locks in use, by partition number.
-    """
+    """Build the status of a set of partitions. ``held`` has the snapshots of those in use, by their number."""
     if count not in (0, len(assignment.places)):
         assignment = Assignment.new(count)  # the number of partitions has changed, so start afresh
     count = count or len(assignment.places)
     here: dict[str, MemberStatus] = {}
-    # Maps the internal name of each departing worker process to the name to display for it.
+    # The names to display for leaving members, by their internal names.
     leaving: dict[str, str] = {}
     for member in members:
         worker = _member_name(member.claim)
@@ -142,22 +128,15 @@ def summarize(
 
 
 def _member_name(claim: ClaimView) -> str:
-    """Return the name of a worker in a group that shares partitioned work. Partitions are
-    assigned to workers by this name.
-
-    ``claim`` is the worker's membership record on the lock server.
-    """
+    """Return the name by which partitions are assigned to the member with this claim."""
     with contextlib.suppress(HoldfastError):
-        # The payload may come from another version of holdfast, in a format that this version cannot read. Use
-        # `claim.id` as the name then.
+        # Another release may have written a payload that this one cannot read.
         return MemberInfo.load(claim.payload).name or claim.id
     return claim.id
 
 
 def _display_names(members: Mapping[str, MemberStatus]) -> dict[str, str]:
-    """Return a unique display name for each worker process in ``members``: the name that the user gave it, or
-    else its host and process ID.
-    """
+    """Return a unique name for each member: the one that the user gave, or else its host and process id."""
     called: dict[str, str] = {}
     for worker, member in members.items():
         name = member.claim.owner if worker == member.claim.id else worker

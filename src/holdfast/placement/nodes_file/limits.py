@@ -1,6 +1,4 @@
-"""Error messages for JSON or TOML files that Python cannot parse because of their size, deep
-nesting or overlong numbers.
-"""
+"""Messages for JSON and TOML that exceed Python's limits."""
 
 from __future__ import annotations
 
@@ -10,10 +8,7 @@ TOO_DEEP = "lists and tables are nested too deeply: nodes files need three level
 
 
 def describe_excess(error: Exception) -> str:
-    """Return a message that says which limit of Python a JSON or TOML file exceeded, given the
-    ``error`` that the parser raised.
-    """
-    # The parser can hit three limits: available memory, depth of nesting, and the number of digits in an integer.
+    """Return which limit the parser's ``error`` stands for."""
     if isinstance(error, MemoryError):
         return "there is not enough memory to read this file"
     if isinstance(error, RecursionError):

@@ -1,4 +1,4 @@
-"""Parses short notations for a server's name and weight, such as ``a=2`` or twemproxy's ``HOST:PORT:WEIGHT``."""
+"""Short notations for a node's name and weight."""
 
 from __future__ import annotations
 
@@ -19,17 +19,15 @@ _EQUALS = re.compile(rf"([^=\s]+)=({NUMBER.pattern})")
 
 
 def split_weight(text: str) -> tuple[str, str | None]:
-    """Split a text such as ``a=2`` into the name and the weight of a server. The weight is None if the text has none.
+    """Return the name and the weight, or None for the weight if there is none.
 
-    The accepted forms are ``NAME=WEIGHT``, twemproxy's ``HOST:PORT:WEIGHT NAME`` (the name is optional), and
-    ``HOST:PORT WEIGHT`` as memcached clients write it.
+    The forms are ``NAME=WEIGHT``, twemproxy's ``HOST:PORT:WEIGHT [NAME]``, and memcached's ``HOST:PORT WEIGHT``.
     """
     if found := _TWEMPROXY.fullmatch(text):
         return found[4] or found[1], found[2]
     if found := _MEMCACHED.fullmatch(text):
         return found[1], found[2]
-    # Split "a=2" into a server's name and weight. Leave anything with a URL alone, because "=" also occurs in
-    # query strings and in NAME=URL.
+    # "=" also occurs in the query of a URL, and in NAME=URL.
     if "://" not in text and (found := _EQUALS.fullmatch(text)):
         return found[1], found[2]
     return text, None

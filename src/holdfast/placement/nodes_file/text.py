@@ -1,6 +1,4 @@
-"""Reads a file that lists nodes (servers), and finds positions in its text, so that errors can give the
-line and column of a mistake.
-"""
+"""Reads the text of a nodes file, and finds the line and column of a mistake."""
 
 from __future__ import annotations
 
@@ -12,16 +10,10 @@ from ...errors import Misuse
 from ...text_input import decode_text
 
 MAX_BYTES = 1 << 24
-"""The size limit, in bytes, for a file that lists servers. For comparison, a list of
-100,000 servers takes about 5 MB.
-"""
+"""The largest nodes file. 100,000 nodes take about 5 MB."""
 
 Position = int | None | Callable[[], int | None]
-"""The offset in a file that an error message should point to, or None if it is unknown.
-
-It can also be a function that finds the offset. Searching a large file is slow, so the function is called
-only if there is an error.
-"""
+"""The offset of a mistake, None if it is unknown, or a function that finds it, since a search is slow."""
 
 _CONTENTS = re.compile(r"\S.*")
 _COMMENT = re.compile(r"(?<!\S)#.*")
@@ -31,7 +23,7 @@ _NO_TEXT = {
     b"\xd0\xcf\x11\xe0": "this is an Excel workbook: save the sheet as CSV",
     b"\x1f\x8b": "this file is compressed: unpack it first, for example with gunzip",
 }
-"""Error messages for common binary file formats, keyed by the bytes with which such a file begins."""
+"""Messages for binary formats, by their first bytes."""
 
 _FENCE = re.compile(r"\s*```\w*\n(.*)\n```\s*", re.DOTALL)
 
@@ -49,8 +41,7 @@ class NamedText:
         self.text = text
 
     def wrong(self, at: Position, what: str) -> NoReturn:
-        """Raise `Misuse` with the message ``what``, for a mistake at the position ``at`` of this file."""
-        # `at` is the offset of the mistake in the text, a function that returns it, or None if it is unknown.
+        """Raise `Misuse` for a mistake at ``at``."""
         at = at() if callable(at) else at
         if at is None:
             raise Misuse(f"{self.name}: {what}")
@@ -58,14 +49,10 @@ class NamedText:
         raise Misuse(f"{self.name}:{line}:{column}: {what}")
 
     def wrong_syntax(self, at: int | None, what: str, allowed: str = "\t") -> NoReturn:
-        """Raise `Misuse` with the message ``what`` for a syntax error at offset ``at`` of this file's text.
-
-        If there is an invisible character near that position, the message mentions it.
-        """
-        # The characters in `allowed` are valid in the file's format, so they are not reported as invisible characters.
+        """Raise like `wrong`, and name an invisible character near ``at``, unless the format has ``allowed`` it."""
         hint = ""
         if at is not None:
-            # A parser may report an error one line too late, so search the previous line for invisible characters, too.
+            # A parser may report an error one line too late.
             start = self.text.rfind("\n", 0, max(self.text.rfind("\n", 0, at), 0)) + 1
             lines = self.text[start:at] + self.text[at:].partition("\n")[0]
             odd = next((char for char in lines if not char.isprintable() and char not in "\n" + allowed), None)
@@ -73,30 +60,23 @@ class NamedText:
         self.wrong(at, what + hint)
 
     def find_key(self, key: str, after: Position = None) -> int | None:
-        """Return the character offset at which ``key`` appears as a mapping key in this JSON,
-        YAML or TOML text, or None.
-
-        If ``after`` is given, the search starts after that position.
-        """
+        """Return the offset of ``key`` as a key of JSON, YAML or TOML behind the position ``after``, or None."""
         after = after() if callable(after) else after
         return self.find(key, 0 if after is None else after + 1, behind=r"""(?=["']?[ \t]*(?:[=.\]]|:(?!\d)))""")
 
     def find(self, word: str, start: int | None = 0, nth: int = 0, behind: str = "") -> int | None:
-        """Return the offset of ``word`` in this text, or None if it is not found. Only whole
-        words outside comments match.
+        """Return the offset of the whole ``word`` outside comments, or None.
 
-        The search begins at the offset ``start``. ``nth`` selects the match: 0 for the first, 1 for the second. The
-        word must be followed by text that matches the regular expression ``behind``.
+        The search begins at ``start``, and skips ``nth`` matches. The regular expression ``behind`` must follow.
         """
-        # The JSON and TOML parsers do not report where a value is. To give its position in an error message, we
-        # have to search the raw text.
+        # The parsers of JSON and TOML do not report where a value is.
         masked = re.sub(r"(?m)(?<!\S)#.*$", lambda found: " " * len(found[0]), self.text)
         pattern = rf"(?<![\w-]){re.escape(word)}(?![\w-])" if word else "\"\"|''"
         found = list(re.compile(pattern + behind).finditer(masked, start or 0))
         return found[nth].start() if nth < len(found) else None
 
     def lines(self, at: int = 0) -> Iterator[str]:
-        """Yield the lines of the file without their newlines, starting at the character offset ``at``."""
+        """Yield the lines from the offset ``at`` on, without their newlines."""
         while at <= len(self.text):
             end = self.text.find("\n", at)
             end = len(self.text) if end < 0 else end
@@ -144,7 +124,6 @@ def read_text(path: str) -> NamedText:
         before.wrong(len(before.text), "this is not UTF-8 from here on: save the file in the encoding UTF-8")
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     if fenced := _FENCE.fullmatch(text):
-        # The text was pasted together with its Markdown code fence. Replace the opening fence by an empty line, so that
-        # line numbers stay correct.
+        # An empty line in place of Markdown's fence keeps the line numbers.
         text = "\n" + fenced[1]
     return NamedText(path, text)

@@ -10,9 +10,7 @@ from .limits import TOO_DEEP, describe_excess
 from .text import NamedText
 
 MAX_KEY_PARTS = 512
-"""The maximum number of parts in a dotted TOML key, such as ``a.b.c``. This limit rejects no valid node name, since a
-name has at most 512 bytes.
-"""
+"""The most parts in a key such as ``a.b.c``. A node's name has no more bytes than this."""
 
 _PART = r"""(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')"""
 KEY = rf"{_PART}(?:[ \t]*+\.[ \t]*+{_PART})*+"
@@ -25,8 +23,7 @@ _PLACE = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 def parse_toml(text: NamedText) -> dict[str, Any]:
     """Parse a text in TOML."""
     for key in _KEY.finditer(text.text):
-        # Reject dotted keys (a.b.c…) with too many parts, because tomllib takes hours to parse
-        # a key with a million parts.
+        # tomllib takes hours for a key with a million parts.
         if len(key[0]) > MAX_KEY_PARTS and key[0].count(".") >= MAX_KEY_PARTS:
             text.wrong(key.start(), TOO_DEEP)
     try:
