@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from ..errors import Misuse
-from ..jobs.items import identity
+from ..jobs.items import identity, quoted
 from ..jobs.job_input import JobInput
 from ..jobs.printing import Aside
 from ..jobs.report import JobProgress, JobSummary
@@ -127,7 +127,7 @@ def shown(failure: dict[str, Any]) -> str:
     nth = f" (occurrence {failure['occurrence']})" if failure["occurrence"] > 1 else ""
     note = f": {failure['note']}" if "note" in failure else ""
     tries = count(failure["attempts"], "try", "tries")
-    return f"{failure['item']!r}{nth}, exit code {failure['code']} after {tries}{note}"
+    return f"{quoted(failure['item'])}{nth}, exit code {failure['code']} after {tries}{note}"
 
 
 def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = None) -> None:

@@ -64,6 +64,11 @@ def item(line: bytes, occurrence: int, block: int = 0) -> JobItem:
     return JobItem(identity(line, occurrence).hex(), line, occurrence, block)
 
 
+def quoted(text: str) -> str:
+    """Return an item for a message: whole, unless it is far longer than a usual file name."""
+    return repr(text) if len(text) <= 1000 else f"{text[:40]!r}… ({len(text):,} characters)"
+
+
 def check_line(line: bytes, number: int) -> None:
     """Raise `Misuse` if the line is too long. ``number`` counts from 1."""
     if len(line) > LINE_BYTES:

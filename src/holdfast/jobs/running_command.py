@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import subprocess
 import threading
@@ -37,6 +38,8 @@ class CommandOutcome:
     # An error message, such as "timed out". A successful subprocess can have one too, if its
     # output could not be collected.
     note: str = ""
+    # Whether the command line is too long for the system, which no retry changes.
+    too_long: bool = False
 
 
 class RunningCommand:
@@ -172,7 +175,7 @@ class RunningCommand:
         depends_on_items = self._command.placeholder in self._command.argv[0]
         if not depends_on_items and isinstance(error, (FileNotFoundError, PermissionError)):
             raise trouble from error
-        return CommandOutcome(trouble.code, note=str(trouble))
+        return CommandOutcome(trouble.code, note=str(trouble), too_long=error.errno == errno.E2BIG)
 
 
 def _has_ended(process: subprocess.Popen[bytes]) -> bool:

@@ -14,7 +14,7 @@ from ..numbers import count
 from .command import JobCommand
 from .earlier_failures import EarlierFailures, ItemAction
 from .in_order import OrderedPartitions
-from .items import JobItem
+from .items import JobItem, quoted
 from .partition import OwnedPartition
 from .partitions import RELOAD_S, OwnedPartitions, PrintTurn, WorkerTask
 from .printing import OutputPrinter
@@ -108,7 +108,7 @@ class ItemRunner:
             tries += not outcome.stopped
             if outcome.stopped:  # Its lease may have been renewed after all.
                 pause_s = WAIT_S
-            elif outcome.code and tries <= self._settings.retry:
+            elif outcome.code and tries <= self._settings.retry and not outcome.too_long:
                 self._tell(f"{_failure(items, outcome)}; trying again")
                 pause_s = min(RETRY_MAX_S, RETRY_MIN_S * 2 ** min(tries - 1, 20)) * (0.5 + chance.random() / 2)
             elif turn is not None and self._counts(outcome, tries):
@@ -124,7 +124,7 @@ class ItemRunner:
 
     def _counts(self, outcome: CommandOutcome, tries: int) -> bool:
         """Return whether the outcome of try number ``tries`` is recorded, so that its items do not run again."""
-        is_dead = self._settings.keep_going and tries > self._settings.retry
+        is_dead = self._settings.keep_going and (tries > self._settings.retry or outcome.too_long)
         return not outcome.stopped and (outcome.code == 0 or is_dead)
 
     def _settle(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, outcome: CommandOutcome) -> None:
@@ -142,7 +142,7 @@ class ItemRunner:
         if action is ItemAction.WAIT:
             self._partitions.retry(part, [item], tries, WAIT_S)
         elif action is ItemAction.LEAVE_OUT:
-            self._tell(f"{item.text!r} is {LEFT_OUT}")
+            self._tell(f"{quoted(item.text)} is {LEFT_OUT}")
             self._list_as_dead(part, item, 0, CommandOutcome(self.earlier.code(item), note=LEFT_OUT))
         return action is ItemAction.RUN
 
@@ -168,7 +168,7 @@ class ItemRunner:
             del self._partitions.commands[command]
 
     def _report_lost_output(self, items: Sequence[JobItem], outcome: CommandOutcome) -> None:
-        why = f"CMD has run for {len(items)} items, from {items[0].text!r} on, but {outcome.note}"
+        why = f"CMD has run for {len(items)} items, from {quoted(items[0].text)} on, but {outcome.note}"
         self._tell(why)
         with self._summary_lock:
             self._summary.without_output += len(items)
@@ -229,4 +229,4 @@ class ItemRunner:
 def _failure(items: Sequence[JobItem], outcome: CommandOutcome, when: str = "") -> str:
     batch = f"a batch of {len(items)} items that begins with " if len(items) > 1 else ""
     note = f": {outcome.note}" if outcome.note else ""
-    return f"{batch}{items[0].text!r} failed with exit code {outcome.code}{when}{note}"
+    return f"{batch}{quoted(items[0].text)} failed with exit code {outcome.code}{when}{note}"
