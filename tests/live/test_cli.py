@@ -434,3 +434,11 @@ def _read_all(fd: int, into: bytearray) -> None:
             into.extend(piece)
     except OSError:
         pass  # the other end is closed
+
+
+def test_an_item_too_long_to_execute_is_named_briefly_and_not_tried_again(on_sqlite: Commands) -> None:
+    done = on_sqlite.run("each", "j", "--retry", "2", "-k", "--", "true", *["{}"] * 40, lines="x" * 200_000 + "\nb\n")
+    assert done.code == 1
+    assert "(200,000 characters) failed with exit code 126 after 1 try: cannot run 'true'" in done.err
+    assert "done here 1" in done.err
+    assert len(done.err) < 1000

@@ -56,11 +56,12 @@ def grouped(table: Table, width: int, *naming: str) -> RenderableType:
     for column in rest.columns:
         column.width = column.width or _widths(column, width).most
     parts: list[RenderableType] = []
-    for name, rows in [("", [([one.header for one in columns], Row())]), *groups.items()]:
+    header: tuple[Any, Row] = [one.header for one in columns], Row()
+    for heading, rows in [("", [header]), *groups.items()]:
         part = Table.grid(*(one.copy() for one in rest.columns), padding=(0, rest.padding[1] + rest.padding[3], 0, 0))
         for cells, row in rows:
             part.add_row(*cells, style=row.style)
-        parts += [*([Text(name, overflow="fold")] if name else []), Padding(part, (0, 0, 0, 2), expand=False)]
+        parts += [*([Text(heading, overflow="fold")] if heading else []), Padding(part, (0, 0, 0, 2), expand=False)]
     return Group(*parts)
 
 
