@@ -7,6 +7,7 @@ import http.client
 import json
 import ssl
 import threading
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 from holdfast.lab.servers.kubernetes import KubernetesServer
 
 WRITES = ("POST", "PUT", "DELETE")
+STATUS = b'{"kind": "Status", "message": "refused by the test"}'
 
 
 class Refusal(NamedTuple):
@@ -24,6 +26,7 @@ class Refusal(NamedTuple):
     headers: dict[str, str]
     is_done: bool
     """Whether the server gets the request nevertheless."""
+    body: bytes
 
 
 class RefusingApi:
@@ -33,6 +36,8 @@ class RefusingApi:
         self.refusals: list[Refusal] = []
         self.refused = 0
         self.watches = 0
+        self.mutate: Callable[[bytes], bytes] = lambda body: body
+        """What a webhook does to the body of a request."""
         self.is_silent = False
         """Whether replies to a watch have no events, as behind a load balancer that has lost the server."""
         self.events: list[dict[str, Any]] = []
@@ -61,10 +66,16 @@ class RefusingApi:
         self.url = f"kubernetes://?kubeconfig={self.kubeconfig}"
 
     def refuse(
-        self, *methods: str, status: int, times: int = 1, is_done: bool = False, headers: dict[str, str] | None = None
+        self,
+        *methods: str,
+        status: int,
+        times: int = 1,
+        is_done: bool = False,
+        headers: dict[str, str] | None = None,
+        body: bytes = STATUS,
     ) -> None:
         """Answer the next requests with an error."""
-        self.refusals += [Refusal(methods, status, headers or {}, is_done)] * times
+        self.refusals += [Refusal(methods, status, headers or {}, is_done, body)] * times
 
     def answer(self, client: BaseHTTPRequestHandler, server: KubernetesServer) -> None:
         body = client.rfile.read(int(client.headers.get("Content-Length", 0)))
@@ -82,16 +93,17 @@ class RefusingApi:
         )
         with contextlib.closing(upstream), contextlib.suppress(OSError):
             if refusal is None or refusal.is_done:
-                headers = {name: value for name, value in client.headers.items() if name != "Host"}
-                upstream.request(client.command, client.path, body, headers)
+                headers = {
+                    name: value for name, value in client.headers.items() if name not in ("Host", "Content-Length")
+                }
+                upstream.request(client.command, client.path, self.mutate(body), headers)
                 found = upstream.getresponse()
                 if is_watch:
                     return self.stream(client, found)
                 status, data = found.status, found.read()
             if refusal is None:
                 return self.reply(client, status, {}, data)
-            message = json.dumps({"kind": "Status", "message": "refused by the test"}).encode()
-            return self.reply(client, refusal.status, refusal.headers, message)
+            return self.reply(client, refusal.status, refusal.headers, refusal.body)
 
     @staticmethod
     def reply(client: BaseHTTPRequestHandler, status: int, headers: dict[str, str], data: bytes) -> None:

@@ -24,8 +24,9 @@ from holdfast import Misuse, Unavailable, Unsupported
 from holdfast.engines import engine_for
 from holdfast.engines.document.stores.kubernetes import KubernetesStore, access
 from holdfast.engines.document.stores.kubernetes.api import VERBS
+from holdfast.engines.document.stores.kubernetes.lease import LeaseVersion
 from holdfast.lab.servers import eventually
-from holdfast.lab.servers.kubernetes import WORKER, KubernetesServer
+from holdfast.lab.servers.kubernetes import ADMIN, WORKER, KubernetesServer
 
 pytestmark = pytest.mark.live
 
@@ -80,6 +81,17 @@ def test_a_lease_outlives_the_token_with_which_it_was_acquired(pod: Path) -> Non
         lease.release()
 
 
+def test_a_token_that_comes_late_is_found(pod: Path, monkeypatch: pytest.MonkeyPatch, store: Store) -> None:
+    monkeypatch.setenv("HOME", str(pod))
+    (pod / "token").unlink()
+    late = store()
+    for text, says in (("", "cannot be read"), (WORKER, "is empty")):
+        with pytest.raises(Unavailable, match=says):
+            late.read("x", 60)
+        (pod / "token").write_text(text)
+    assert late.read("x", 60) is None
+
+
 # -- outside
 
 
@@ -114,6 +126,14 @@ def test_the_program_of_a_managed_cluster_logs_in_again_when_its_token_is_refuse
     assert works(url)
     asked = json.loads((tmp_path / "asked").read_text().splitlines()[0])
     assert asked["spec"]["cluster"]["server"] == f"https://{kubernetes_session.address}"
+
+
+def test_a_user_is_impersonated_with_its_groups(kubernetes_session: KubernetesServer, store: Store) -> None:
+    user = {"token": ADMIN, "as": "nobody", "as-uid": "7", "as-user-extra": {"a/b": ["c", "d"]}}
+    with pytest.raises(Misuse, match='User "nobody" cannot get'):
+        store(with_user(kubernetes_session, **user)).read("x", 60)
+    user["as-groups"] = ["first", "system:masters"]
+    assert store(with_user(kubernetes_session, **user)).read("x", 60) is None
 
 
 def test_a_program_that_fails_is_named_with_what_it_said(kubernetes_session: KubernetesServer, store: Store) -> None:
@@ -246,11 +266,12 @@ def test_a_namespace_that_is_being_deleted_is_no_lack_of_rights(kubernetes_sessi
         works(f"kubernetes://?kubeconfig={kubernetes_session.kubeconfig(space)}")
 
 
+VERSION = LeaseVersion({"name": "holdfast.a.b", "uid": "uid", "resourceVersion": "1"}, {}, None)
 NEEDS: dict[str, Callable[[KubernetesStore], object]] = {
     "get": lambda store: store.read("a.b", 9),
     "create": lambda store: store.write("a.b", "{}", None, 9),
-    "update": lambda store: store.write("a.b", "{}", ("uid", "1"), 9),
-    "delete": lambda store: store.delete("a.b", ("uid", "1"), 9),
+    "update": lambda store: store.write("a.b", "{}", VERSION, 9),
+    "delete": lambda store: store.delete("a.b", VERSION, 9),
     "list": lambda store: store.list("a", "", 9),
 }
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -15,6 +17,9 @@ from kubernetes_live import WRITES, RefusingApi
 from observer import Observer
 from zookeeper_live import Waiter
 
+from holdfast import Misuse, OutcomeUnknown, Unavailable
+from holdfast.engines.document import Throttled
+from holdfast.engines.document.stores.kubernetes import KubernetesStore
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.kubernetes import KubernetesServer
 
@@ -28,7 +33,8 @@ KEPT_S = 120.0
 
 
 @pytest.fixture
-def api(kubernetes_session: KubernetesServer) -> Iterator[RefusingApi]:
+def api(kubernetes_session: KubernetesServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[RefusingApi]:
+    monkeypatch.setattr("holdfast.engines.document.stores.kubernetes.api.PAUSE_S", 0.01)
     api = RefusingApi(kubernetes_session)
     yield api
     api.close()
@@ -47,6 +53,60 @@ def connect(api: RefusingApi) -> Iterator[Connect]:
     yield connect
     for client in clients:
         client.close()
+
+
+@pytest.fixture
+def store(api: RefusingApi) -> Iterator[KubernetesStore]:
+    with contextlib.closing(KubernetesStore(api.url)) as store:
+        yield store
+
+
+def test_what_a_proxy_says_is_an_outage(api: RefusingApi, store: KubernetesStore) -> None:
+    version = store.write("a", "{}", None, 60)
+    other = b'{"kind": "Status", "details": {"kind": "clusters"}}'  # as a manager of several clusters says it
+    replies = [(status, b"<html>") for status in (200, 302, 400, 404, 409, 413, 429, 502)]
+    for status, body in [*replies, (200, b"{}"), (200, b""), (404, b"{}"), (404, other), (409, other)]:
+        api.refuse("GET", *WRITES, status=status, body=body, times=6)
+        for read in (lambda: store.read("a", 60), lambda: store.list("a", "", 60), lambda: store.rough_time(60)):
+            with pytest.raises(Unavailable, match=f"did not answer itself.* {status}"):
+                read()
+        for known in (None, version):
+            with pytest.raises(OutcomeUnknown):
+                store.write("a", "{ }", known, 60)
+        with pytest.raises(OutcomeUnknown):
+            store.delete("a", version, 60)
+    for status in (401, 403):
+        api.refuse("PUT", status=status, body=b"<html>")
+        with pytest.raises(OutcomeUnknown):
+            store.write("a", "{ }", version, 60)
+
+
+def test_no_request_is_sent_during_a_pause_that_was_asked_for(api: RefusingApi, store: KubernetesStore) -> None:
+    api.refuse("POST", "GET", status=503, headers={"Retry-After": "30"}, times=2)
+    with pytest.raises(OutcomeUnknown):
+        store.write("a", "{}", None, 60)
+    with pytest.raises(Throttled, match="has asked for a pause"):
+        store.read("a", 60)
+    assert api.refused == 1
+
+
+def test_a_watch_that_ends_at_once_is_repeated_with_pauses(api: RefusingApi, store: KubernetesStore) -> None:
+    lease = {"kind": "Lease", "metadata": {"name": "holdfast.a", "uid": "1", "resourceVersion": "1"}}
+    api.events = [{"type": "ADDED", "object": lease}] * 4
+    began = time.monotonic()
+    with contextlib.closing(store.watch(lambda key, document: None)) as watch:
+        watch.follow("a")
+        eventually(lambda: api.watches > 4)
+    assert time.monotonic() - began > 0.3
+
+
+@pytest.mark.parametrize("name", [b"holdfast/document", b"holdfast/key"])
+def test_a_webhook_that_drops_what_holdfast_stores_is_noticed(
+    name: bytes, api: RefusingApi, store: KubernetesStore
+) -> None:
+    api.mutate = lambda body: body.replace(name, b"other")
+    with pytest.raises(Misuse, match="webhooks"):
+        store.write("a", "{}", None, 60)
 
 
 def test_throttled_requests_are_repeated(api: RefusingApi, connect: Connect, observer: Look) -> None:

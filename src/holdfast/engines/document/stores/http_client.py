@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import http.client
 import json
@@ -10,9 +11,9 @@ import selectors
 import socket
 import ssl
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
-from urllib.parse import SplitResult, urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 
 from ....clock import monotonic
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
@@ -42,8 +43,8 @@ class HttpAccess(ABC):
     """Whether TLS checks the server's certificate."""
 
     @abstractmethod
-    def headers(self) -> Mapping[str, str]:
-        """Return the headers that authenticate a request."""
+    def headers(self) -> Mapping[str, str | Sequence[str]]:
+        """Return the headers that authenticate a request. A header with several values is repeated."""
 
     @abstractmethod
     def tls(self) -> ssl.SSLContext:
@@ -54,6 +55,12 @@ class HttpAccess(ABC):
 
     def refused(self) -> None:  # noqa: B027
         """Note that the server has refused the credentials."""
+
+    def close(self) -> None:  # noqa: B027
+        """End a login that is under way."""
+
+    def abandon(self) -> None:  # noqa: B027
+        """Forget the parent's login in a forked child."""
 
 
 class HttpReply(NamedTuple):
@@ -165,6 +172,7 @@ class HttpClient:
 
     def close(self) -> None:
         """Close all connections. Later requests open new ones."""
+        self.access.close()
         for connection in list(self._waiting):
             connection.interrupt()
         self._pool.close()
@@ -172,10 +180,16 @@ class HttpClient:
 
     def abandon(self) -> None:
         """Close the connections that a forked child has inherited. The parent can still use them."""
+        self.access.abandon()
         for connection in {*self._pool, *self._waiting}:
             connection.abandon()
         self._waiting.clear()
         self._pool = self._new_pool()
+
+
+def basic(user: str, password: str) -> str:
+    """Return the value of a header that logs in by a password."""
+    return f"Basic {base64.b64encode(f'{user}:{password}'.encode()).decode()}"
 
 
 def _split(address: str, what: str, schemes: tuple[str, ...]) -> tuple[SplitResult, str, int]:
@@ -198,9 +212,10 @@ class HttpConnection:
         url, host, port = _split(access.server, service, ("https", "http"))
         self._prefix = url.path.rstrip("/")
         if access.proxy:
-            _, proxy_host, proxy_port = _split(access.proxy, f"the proxy for {service}", ("http",))
+            proxy, proxy_host, proxy_port = _split(access.proxy, f"the proxy for {service}", ("http",))
             self._http = http.client.HTTPConnection(proxy_host, proxy_port, timeout=timeout_s)
-            self._http.set_tunnel(host, port)
+            login = basic(unquote(proxy.username), unquote(proxy.password or "")) if proxy.username else ""
+            self._http.set_tunnel(host, port, {"Proxy-Authorization": login} if login else None)
         else:
             self._http = http.client.HTTPConnection(host, port, timeout=timeout_s)
         self._http.auto_open = 0  # an automatic reconnect by http.client would not use TLS
@@ -224,11 +239,18 @@ class HttpConnection:
         """Send a request, and return the response as soon as its headers have arrived."""
         self._socket.settimeout(max(0.001, timeout_s))
         headers = {"Accept": accept or "application/json", "User-Agent": "holdfast", **self._access.headers()}
-        text = None
-        if body is not None:
-            text, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
+        text = None if body is None else json.dumps(body).encode()
+        if text is not None:
+            headers |= {"Content-Type": "application/json", "Content-Length": str(len(text))}
         try:
-            self._http.request(method, self._prefix + path, text, headers)
+            self._http.putrequest(method, self._prefix + path)
+            for name, values in headers.items():
+                for value in [values] if isinstance(values, str) else values:
+                    try:
+                        self._http.putheader(name, str(value).encode())
+                    except ValueError:  # it quotes the value
+                        raise Misuse(f"the value for the header {name} has a line break") from None
+            self._http.endheaders(text)
             return self._http.getresponse()
         except http.client.HTTPException as error:
             raise ConnectionError(f"the server's reply is not valid HTTP: {error!r}") from error

@@ -1,3 +1,3 @@
-"""The Kubernetes engine, which stores each lock or value as JSON in a Kubernetes Lease object."""
+"""The document store on the Leases of Kubernetes."""
 
 from .store import KubernetesStore as KubernetesStore

@@ -1,7 +1,4 @@
-"""Finds the address and credentials for a Kubernetes API server.
-
-They come from the pod that this process runs in, or from a Kubernetes client object that the application passes in.
-"""
+"""Finds the API server and its credentials in a pod, or in a client of the package ``kubernetes``."""
 
 from __future__ import annotations
 
@@ -13,10 +10,13 @@ from pathlib import Path
 from typing import Any
 
 from .....errors import Misuse, Unavailable
+from .....text_input import read_small_file
 from ..http_client import HttpAccess
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 """Where Kubernetes puts the token, the CA and the namespace of a pod. It replaces the token before that expires."""
+
+KUBECONFIG = "~/.kube/config"
 
 
 class ClusterAccess(HttpAccess):
@@ -26,26 +26,28 @@ class ClusterAccess(HttpAccess):
 
 
 def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:
-    """Return a TLS context for connecting to a Kubernetes API server.
-
-    ``ca_file`` is a file of trusted CA certificates, and ``ca_text`` gives such certificates as a string. The keyword
-    option ``verify=False`` switches off all checks of the server's certificate.
-
-    Certificates need not follow RFC 5280 strictly, because those of many clusters do not.
-    """
-    # If neither `ca_file` nor `ca_text` is given, the system's default certificate authorities are trusted.
+    """Return TLS settings that trust the given CAs, or else the system's, by the rules of kubectl."""
     context = ssl.create_default_context(cafile=ca_file, cadata=ca_text)
-    # Since Python 3.13, certificates have to follow RFC 5280 in every detail. Those of many clusters do not, and their
-    # users cannot change them. The signature, the dates and the host name are checked as always.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # The certificates of many clusters do not follow RFC 5280 in every detail, and their CA may be an intermediate one.
+    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     if not verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     return context
 
 
+def token_in(file: Path) -> str:
+    """Return the token in a file, which may come late or be replaced at any time."""
+    try:
+        if token := read_small_file(file).strip():
+            return token
+    except (OSError, UnicodeDecodeError) as error:
+        raise Unavailable(f"the token {file} cannot be read: {error}") from error
+    raise Unavailable(f"the token {file} is empty")
+
+
 class PodAccess(ClusterAccess):
-    """The address of the Kubernetes API server for a pod, and the credentials of the pod's service account."""
+    """The API server of a pod, and the credentials of its service account."""
 
     def __init__(self, namespace: str = "") -> None:
         host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ.get("KUBERNETES_SERVICE_PORT", "443")
@@ -53,19 +55,13 @@ class PodAccess(ClusterAccess):
         self.namespace = namespace or pod_namespace() or "default"
 
     @staticmethod
-    def is_possible() -> bool:
-        """Return whether service-account credentials are available, that is, whether this process runs in a Kubernetes
-        pod that has a service account token.
-        """
-        return "KUBERNETES_SERVICE_HOST" in os.environ and (SERVICE_ACCOUNT / "token").exists()
+    def is_possible(namespace: str) -> bool:
+        """Return whether this process runs in a pod that has a token, or that has nothing else and can wait for one."""
+        can_wait = bool(namespace or pod_namespace()) and not os.path.exists(os.path.expanduser(KUBECONFIG))
+        return "KUBERNETES_SERVICE_HOST" in os.environ and ((SERVICE_ACCOUNT / "token").exists() or can_wait)
 
     def headers(self) -> Mapping[str, str]:
-        # The token file is read for every request, so that an expired token is never sent. That takes 20 µs, which is
-        # little compared with the milliseconds that the API server takes.
-        try:
-            return {"Authorization": f"Bearer {(SERVICE_ACCOUNT / 'token').read_text().strip()}"}
-        except OSError as error:
-            raise Unavailable(f"the token of the pod's service account cannot be read: {error}") from error
+        return {"Authorization": f"Bearer {token_in(SERVICE_ACCOUNT / 'token')}"}
 
     def tls(self) -> ssl.SSLContext:
         return tls_context(str(SERVICE_ACCOUNT / "ca.crt"))
@@ -80,11 +76,7 @@ def pod_namespace() -> str:
 
 
 class ClientAccess(ClusterAccess):
-    """The address and credentials for a Kubernetes API server, taken from a client object of
-    the ``kubernetes`` package.
-
-    Only that client's settings are used, not its connections.
-    """
+    """The settings of a client of the package ``kubernetes``. Its connections are not used."""
 
     def __init__(self, client: Any, namespace: str) -> None:
         self._settings = getattr(client, "configuration", client)
@@ -103,7 +95,7 @@ class ClientAccess(ClusterAccess):
         self.host_in_certificate = getattr(self._settings, "tls_server_name", None) or ""
 
     def headers(self) -> Mapping[str, str]:
-        # Call `auth_settings()` every time, because that is where the `kubernetes` package renews an expired token.
+        # The package renews an expired token in `auth_settings`.
         return {one["key"]: one["value"] for one in self._settings.auth_settings().values() if one["in"] == "header"}
 
     def tls(self) -> ssl.SSLContext:

@@ -1,60 +1,109 @@
-"""Converts between Kubernetes Lease objects and the JSON documents in which holdfast stores its locks and values."""
+"""Converts between Leases and documents. An annotation has the document, and the spec shows its first holder."""
 
 from __future__ import annotations
 
 import json
-from typing import Any
+import math
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
 
+from .....clock import wall
 from ...store import Document
+from .api import fields
 
 PREFIX = "holdfast."
-"""The prefix of the names of all Kubernetes Lease objects that holdfast creates."""
+"""The start of the name of every Lease, except those that a URL names."""
 
 DOCUMENT = "holdfast/document"
-"""The name of the Kubernetes annotation in which a Lease object stores the JSON of a lock or value."""
+"""The annotation that has the document."""
 
 KEY = "holdfast/key"
-"""The name of the Kubernetes label that identifies which lock or value a Lease object stores. Watch requests
-select objects by this label.
-"""
+"""The label by which listings and watches select Leases."""
+
+RIVAL = "rival"
+"""The id of the claim that stands for another program's holder of a named Lease."""
+
+MOST = 2**31 - 1
+"""The highest number in a spec."""
 
 
-def lease_of(key: str, text: str, version: Any) -> dict[str, Any]:
-    """Build a Kubernetes Lease object that serves as a key-value record. ``key`` goes into the object's name, and
-    ``text`` into an annotation.
-    """
-    metadata = {"name": PREFIX + key, "labels": {KEY: label_of(key)}, "annotations": {DOCUMENT: text}}
-    if version is not None:
-        # Include the object's uid. Without it, Kubernetes would recreate an object that has been deleted,
-        # instead of refusing the update.
-        metadata |= {"uid": version[0], "resourceVersion": version[1]}
-    return {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": _spec(text)}
+class LeaseVersion(NamedTuple):
+    """The version of a Lease, with all that an update has to keep. An update replaces the whole object."""
+
+    metadata: dict[str, Any]
+    spec: dict[str, Any]
+    renewal: tuple[str, int] | None
+    """The id of the holder's claim, and the number of its renewals."""
+
+    def __hash__(self) -> int:
+        return hash(self.metadata["resourceVersion"])
+
+
+def lease_of(name: str, key: str, text: str, version: LeaseVersion | None) -> dict[str, Any]:
+    """Return the Lease ``name`` that stores the document ``key``, to replace ``version``."""
+    # The metadata include the uid. Without it, an update would create a deleted Lease anew.
+    metadata, spec, renewal = version or LeaseVersion({"name": name}, {}, None)
+    labels = {**fields(metadata.get("labels")), KEY: label_of(key)}
+    metadata = {**metadata, "labels": labels, "annotations": {**fields(metadata.get("annotations")), DOCUMENT: text}}
+    holder = holder_in(text)
+    if holder is None:
+        spec = {field: value for field, value in spec.items() if field != "holderIdentity"}
+    elif holder["id"] != RIVAL:
+        spec = _held(name, spec, renewal, holder)
+    return {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec}
+
+
+def _held(name: str, spec: dict[str, Any], renewal: tuple[str, int] | None, holder: dict[str, Any]) -> dict[str, Any]:
+    """Return ``spec`` with ``holder`` in it. It changes only with the holder, or with a renewal by the holder."""
+    identity, now, duration_s = identity_of(name, holder), wall(), math.ceil(holder["ttl"])
+    if not (renewal and renewal[0] == holder["id"] and spec.get("holderIdentity") == identity and "renewTime" in spec):
+        transitions = (spec.get("leaseTransitions", -1) + 1) % MOST
+        spec = {**spec, "holderIdentity": identity, "acquireTime": _date(now), "leaseTransitions": transitions}
+    elif renewal == _renewal(holder):
+        return spec
+    elif not name.startswith(PREFIX):
+        # client-go compares whole seconds, and would miss a renewal in the second of an earlier one.
+        now = max(now, math.floor(time_of(spec["renewTime"])) + 1)
+    return {**spec, "renewTime": _date(now), "leaseDurationSeconds": min(duration_s, MOST)}
 
 
 def document_in(lease: dict[str, Any]) -> Document:
-    """Extract the JSON text that holdfast stored in a Kubernetes Lease object, together with the object's version."""
-    metadata = lease["metadata"]
-    annotations: dict[str, str] = metadata.get("annotations") or {}
-    text = annotations.get(DOCUMENT, "")
-    return Document(text, (metadata["uid"], metadata["resourceVersion"]))
+    """Return the document that a Lease stores. Its text is empty if there is none."""
+    # The server keeps managedFields by itself.
+    metadata = {field: value for field, value in lease["metadata"].items() if field != "managedFields"}
+    metadata["annotations"] = annotations = dict(fields(metadata.get("annotations")))
+    text = annotations.pop(DOCUMENT, "")
+    holder = holder_in(text)
+    return Document(text, LeaseVersion(metadata, fields(lease.get("spec")), _renewal(holder) if holder else None))
 
 
 def label_of(key: str) -> str:
-    """Return the label by which to find the Kubernetes Lease object that stores the record ``key``.
-
-    The label is the part of ``key`` after the last dot, cut to its last 63 characters.
-    """
+    """Return the value of the label `KEY`, which may have 63 characters."""
     return key.rpartition(".")[2][-63:]
 
 
-def _spec(text: str) -> dict[str, str]:
-    """Build the ``spec`` field of a Kubernetes Lease object from ``text``, the JSON document that the object stores.
-    For a lock, that document lists the holders and waiters.
-
-    Return ``{"holderIdentity": name}`` with the name of the first holder, or ``{}`` if there is no holder.
-    """
+def holder_in(text: str) -> dict[str, Any] | None:
+    """Return the first admitted claim, if ``text`` is a queue and has one."""
     try:
-        holders = [claim["owner"] for claim in json.loads(text).get("claims", ()) if claim.get("admitted")]
-    except (ValueError, AttributeError):
-        return {}
-    return {"holderIdentity": holders[0]} if holders and holders[0] else {}
+        first: dict[str, Any] = json.loads(text)["claims"][0] if '"claims"' in text else {}
+        return first if first.get("admitted") else None
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return None
+
+
+def identity_of(name: str, holder: dict[str, Any]) -> str:
+    """Return the holderIdentity of a claim. In a named Lease it is unique, or a rival could take it for its own."""
+    return (holder["owner"] or holder["id"]) if name.startswith(PREFIX) else f"{holder['owner']}_{holder['id']}"
+
+
+def time_of(date: str | None) -> float:
+    """Return a date of Kubernetes in seconds since 1970, or 0."""
+    return datetime.fromisoformat(date).timestamp() if date else 0.0
+
+
+def _date(at: float) -> str:
+    return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+def _renewal(holder: dict[str, Any]) -> tuple[str, int]:
+    return holder["id"], holder.get("renewals", 0)

@@ -1,36 +1,32 @@
-"""Stores holdfast's locks and values in Kubernetes, each as JSON in an annotation of a Lease object.
-
-Lease objects are used because they are meant for locks, and permission to write them allows no other changes to the
-cluster. An annotation has room for 256 KiB.
-"""
+"""Stores each document in an annotation of a Lease. The right to write Leases allows no other change to a cluster."""
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlsplit
 
 from .....clock import monotonic
-from .....errors import Misuse
+from .....errors import Misuse, Unavailable
 from ....common.facts import ServerAccess
 from ....common.urls import StoreUrl
 from ...names import LAYOUT_KEY
 from ...store import Document, DocumentStore, DocumentWatch
 from ..http_date import seconds_of
-from .access import ClientAccess, ClusterAccess, PodAccess
+from .access import KUBECONFIG, ClientAccess, ClusterAccess, PodAccess
 from .api import ApiServer, fields
 from .kubeconfig import KubeconfigAccess
-from .lease import KEY, PREFIX, document_in, lease_of
+from .lease import DOCUMENT, KEY, PREFIX, document_in, holder_in, lease_of
+from .named_lease import MOVED, tail_of, with_rival
 from .watch import LeaseWatch
 
 LISTING_S = 10.0
-"""For how many seconds the list of Kubernetes Lease names is cached. Kubernetes cannot start a listing after a given
-name. So all names are fetched for the first page, and later pages come from the cache.
-"""
+"""How long the names of Leases are kept for later pages. Kubernetes cannot start a listing after a given name."""
 
 NAMES_ONLY = "application/json;as=Table;v=v1;g=meta.k8s.io"
-"""The value of the Accept header that makes Kubernetes return a table of names instead of whole objects."""
+"""The Accept header that asks for a table of names instead of whole objects."""
 
 
 class KubernetesStore(DocumentStore):
@@ -39,16 +35,20 @@ class KubernetesStore(DocumentStore):
     ``target`` is a URL such as ``kubernetes://``, ``kubernetes://CONTEXT/NAMESPACE`` or
     ``kubernetes://?kubeconfig=FILE``, or a client object of the package ``kubernetes``. Without a context or a
     kubeconfig, a pod uses its service account. ``namespace`` overrides the namespace that ``target`` names.
+    ``lease``, or ``?lease=``, names the elections that client-go may take part in, separated by commas: each is held on
+    the Lease of its name.
     """
 
     name = "kubernetes"
     is_reentrant = True
-    # The size limit for one stored record. A record is kept in an annotation, and Kubernetes allows 256 KiB
-    # of annotations per object.
-    most_bytes = 256 * 1024 - 1024
+    most_bytes = 256 * 1024 - 1024  # Kubernetes allows 256 KiB for all annotations of an object
 
-    def __init__(self, target: Any = "kubernetes://", *, namespace: str = "") -> None:
-        access = _access(target, namespace) if isinstance(target, str) else ClientAccess(target, namespace)
+    def __init__(self, target: Any = "kubernetes://", *, namespace: str = "", lease: str = "") -> None:
+        if isinstance(target, str):
+            parts = StoreUrl(target, ("kubeconfig", "lease"), has_login=False)
+            access, lease = _access(parts, namespace), lease or parts.options.get("lease", "")
+        else:
+            access = ClientAccess(target, namespace)
         self.namespace = access.namespace
         self.api = ApiServer("Kubernetes", access)
         self._path = f"/apis/coordination.k8s.io/v1/namespaces/{quote(self.namespace, safe='')}/leases"
@@ -56,6 +56,9 @@ class KubernetesStore(DocumentStore):
         has_tls = url.scheme == "https"
         self.access = ServerAccess((url.hostname or "",), True, has_tls, has_tls and access.verifies)
         self._listing: tuple[str, float, list[str]] = ("", 0.0, [])
+        self._named = {tail_of(name): name for name in lease.split(",") if lease}
+        self._moved: dict[str, int] = {}
+        """The keys that are known to be in named Leases, with the last token from before."""
 
     @property
     def identity(self) -> str:
@@ -69,31 +72,69 @@ class KubernetesStore(DocumentStore):
         return {"version": fields(self.api.request("GET", "/version", None, timeout_s).content)["gitVersion"]}
 
     def read(self, key: str, timeout_s: float) -> Document | None:
-        # A GET without the parameter resourceVersion makes Kubernetes return the latest state, never a stale one.
-        reply = self.api.request("GET", f"{self._path}/{PREFIX}{key}", None, timeout_s)
-        return document_in(reply.content) if reply.content else None
+        until = monotonic() + timeout_s
+        name = self._name_of(key, until)
+        found = self._get(name, until)
+        if found and found.text.startswith(MOVED):
+            option = found.text.split('"')[3].removeprefix("of ")
+            raise Misuse(f"other clients hold this election on a named Lease: add {option} to the URL")
+        return with_rival(name, found, self._moved[key]) if found and key in self._moved else found
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        lease = lease_of(key, text, version)
-        if version is None:
-            reply = self.api.request("POST", self._path, lease, timeout_s)
-        else:
-            reply = self.api.request("PUT", f"{self._path}/{PREFIX}{key}", lease, timeout_s)
-        return document_in(reply.content).version if reply.content else None
+        until = monotonic() + timeout_s
+        return self._put(lease_of(self._name_of(key, until), key, text, version), until)
+
+    def _get(self, name: str, until: float) -> Document | None:
+        # Without the parameter resourceVersion, the reply is never stale.
+        lease = self.api.request("GET", f"{self._path}/{name}", None, until - monotonic()).content
+        return document_in(lease) if lease else None
+
+    def _put(self, lease: dict[str, Any], until: float) -> Any:
+        sent = lease["metadata"]
+        method, path = ("PUT", f"{self._path}/{sent['name']}") if "uid" in sent else ("POST", self._path)
+        if not (stored := self.api.request(method, path, lease, until - monotonic()).content):
+            return None
+        text, version = document_in(stored)
+        if text != sent["annotations"][DOCUMENT] or fields(version.metadata.get("labels")).get(KEY) != sent[
+            "labels"
+        ].get(KEY):
+            raise Misuse(f"{self.api} has changed {DOCUMENT} or {KEY} of {sent['name']}: exempt them from its webhooks")
+        return version
+
+    def _name_of(self, key: str, until: float) -> str:
+        """Return the name of a key's Lease. Before a named Lease is first used, close the election's usual place."""
+        name = self._named.get(key.split(".", 2)[-1]) if key.startswith("queue.") else None
+        while name and key not in self._moved:
+            text, version = self._get(PREFIX + key, until) or Document("{}", None)
+            if holder_in(text):
+                raise Unavailable(
+                    f"the election {name} has candidates without ?lease=: stop them, or if they are dead, delete the "
+                    f"Lease {PREFIX}{key}"
+                )
+            token = json.loads(text).get("token", 0)
+            note = lease_of(PREFIX + key, key, f'{MOVED}{name}","token":{token}}}', version)
+            del note["metadata"]["labels"][KEY]  # listings skip it
+            if text.startswith(MOVED) or self._put(note, until):
+                self._moved[key] = token
+        return name or PREFIX + key
 
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
-        condition = {"preconditions": {"uid": version[0], "resourceVersion": version[1]}}
+        metadata = version.metadata
+        # A finalizer would put off the deletion until a time at which the queue may be in use again.
+        if key in self._moved or (key.startswith("queue.") and metadata.get("finalizers")):
+            return False
+        condition = {"preconditions": {field: metadata[field] for field in ("uid", "resourceVersion")}}
         return self.api.request("DELETE", f"{self._path}/{PREFIX}{key}", condition, timeout_s).content is not None
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         listed, at, keys = self._listing
         if not after or listed != prefix or monotonic() - at > LISTING_S:
-            # Kubernetes cannot start a listing after a given name, so fetch all names, and cache
-            # them for the following pages.
             path = f"{self._path}?labelSelector={quote(KEY, safe='')}&includeObject=None"
             rows = fields(self.api.request("GET", path, None, timeout_s, NAMES_ONLY).content).get("rows") or ()
-            names = (str(row["cells"][0]).removeprefix(PREFIX) for row in rows)
-            keys = sorted(name for name in names if name.startswith(prefix))
+            names = {str(row["cells"][0]) for row in rows}
+            if prefix.startswith("queue.") and prefix.endswith("."):
+                names |= {PREFIX + prefix + tail for tail in self._named}
+            keys = sorted(name.removeprefix(PREFIX) for name in names if name.startswith(PREFIX + prefix))
             self._listing = prefix, monotonic(), keys
         return [key for key in keys if key > after][:1000]
 
@@ -101,7 +142,14 @@ class KubernetesStore(DocumentStore):
         return seconds_of(self.api.request("GET", f"{self._path}/{PREFIX}{LAYOUT_KEY}", None, timeout_s).date)
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
-        return LeaseWatch(self.api, self._path, report)
+        def changed(name: str, found: Document | None) -> None:
+            if name.startswith(PREFIX):
+                report(name.removeprefix(PREFIX), found)
+            for key, token in list(self._moved.items()):
+                if name == self._named[key.split(".", 2)[2]]:
+                    report(key, found and with_rival(name, found, token))
+
+        return LeaseWatch(self.api, self._path, changed)
 
     def close(self) -> None:
         self.api.close()
@@ -110,12 +158,11 @@ class KubernetesStore(DocumentStore):
         self.api.abandon()
 
 
-def _access(url: str, namespace: str) -> ClusterAccess:
-    parts = StoreUrl(url, ("kubeconfig",), has_login=False)
+def _access(parts: StoreUrl, namespace: str) -> ClusterAccess:
     if "/" in parts.path:
         raise Misuse("a kubernetes:// URL is kubernetes://CONTEXT/NAMESPACE: write a / in the name of a context as %2F")
     context, namespace = parts.server, namespace or parts.path
     files = parts.options.get("kubeconfig") or os.environ.get("KUBECONFIG", "")
-    if not files and not context and PodAccess.is_possible():
+    if not files and not context and PodAccess.is_possible(namespace):
         return PodAccess(namespace)
-    return KubeconfigAccess(files or "~/.kube/config", context, namespace)
+    return KubeconfigAccess(files or KUBECONFIG, context, namespace)

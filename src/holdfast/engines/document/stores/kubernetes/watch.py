@@ -18,7 +18,7 @@ from .....thread_queue import ThreadQueue
 from ...store import Document, DocumentWatch, Throttled
 from ..http_client import HttpConnection, HttpReply
 from .api import ApiServer, fields, is_lease
-from .lease import KEY, PREFIX, document_in, label_of
+from .lease import KEY, document_in, label_of
 
 log = get_logger("holdfast.kubernetes")
 
@@ -41,7 +41,7 @@ SLOW = "cannot watch Kubernetes Lease objects, so this client may be slow to not
 
 
 class LeaseWatch(DocumentWatch):
-    """A watch on Leases, with a thread of its own.
+    """A watch on Leases, with a thread of its own. It reports them by their names.
 
     Each request starts with the current state of the Leases. It never resumes from a resource version, which the
     server may have discarded (410 Gone).
@@ -151,5 +151,4 @@ class LeaseWatch(DocumentWatch):
         kind, lease = event.get("type"), fields(event.get("object"))
         if kind not in ("ADDED", "MODIFIED", "DELETED") or not is_lease(lease):
             raise Unavailable(f"{self._api} ended the watch: {lease.get('message') or line.excerpt}")
-        key = lease["metadata"]["name"].removeprefix(PREFIX)
-        self._report(key, None if kind == "DELETED" else document_in(lease))
+        self._report(lease["metadata"]["name"], None if kind == "DELETED" else document_in(lease))
