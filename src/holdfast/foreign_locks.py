@@ -1,8 +1,7 @@
-"""Adapters that give the locks of other libraries a common interface. `Both` uses them to hold such a lock
-together with a holdfast lock.
+"""Adapters that give the locks of other libraries one interface, for `Both`.
 
-A new adapter is created for each acquisition. Its class is chosen from the name of the module that defines the lock's
-class. This avoids importing libraries that the program does not use.
+Each acquisition has a new adapter. It is chosen by the name of the lock's module, so that no library is imported in
+vain.
 """
 
 from __future__ import annotations
@@ -50,11 +49,7 @@ class PlainLock:
             self.release_lock()
 
     def release_lock(self) -> Any:
-        """Release another library's lock by calling its ``release()`` method.
-
-        On success, mark the lock as no longer held. Later clean-up must not release it again,
-        because it may have a new holder.
-        """
+        """Release the lock, and mark it so that no clean-up releases it again under a new holder."""
         self.taken = False
         try:
             return self.lock.release()
@@ -63,7 +58,6 @@ class PlainLock:
             raise
 
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
-        """Raise `LeaseLost` to report that a lock from another library was lost before this process released it."""
         raise LeaseLost(
             f"the old lock in Both(old, new), a {type(self.lock).__module__} lock, was lost before this "
             "process released it"
@@ -71,11 +65,7 @@ class PlainLock:
 
 
 class HoldfastLock(PlainLock):
-    """An adapter that lets a holdfast lock be the ``old`` lock in ``Both(old, new)``.
-
-    ``Both(old, new)`` holds two locks at once during a migration. Usually ``old`` comes from another library, but it
-    can be a holdfast lock on a server that is being replaced.
-    """
+    """An adapter for a holdfast lock, as on an engine that is being replaced."""
 
     marked = True
     lease: Any = None
@@ -98,10 +88,9 @@ class HoldfastLock(PlainLock):
 
 
 class RedisPyLock(PlainLock):
-    """An adapter for redis-py's ``Lock``, in both its blocking and its asyncio version.
+    """An adapter for redis-py's ``Lock``, blocking or for asyncio.
 
-    redis-py identifies a lock's owner by a random token. The adapter generates that token itself, so that it can still
-    release the lock if ``acquire`` is interrupted after taking it.
+    It makes the owner's token itself, so that it can release the lock after an interrupted ``acquire``.
     """
 
     marked = True
@@ -135,11 +124,10 @@ class RedisPyLock(PlainLock):
 
 
 class PythonRedisLock(PlainLock):
-    """An adapter for the locks of the library python-redis-lock.
+    """An adapter for python-redis-lock.
 
-    That library accepts timeouts only in whole seconds, and treats one below a second as no timeout, so the adapter
-    rounds timeouts up. It also cannot wait longer than the lock's ``expire`` or the connection's socket timeout, so the
-    adapter splits a long wait into shorter ones.
+    Its timeouts are whole seconds, and one below a second is no timeout, so they are rounded up. It cannot wait longer
+    than the lock's ``expire`` or the socket's timeout, so long waits are split.
     """
 
     def __init__(self, lock: Any) -> None:
@@ -191,8 +179,8 @@ class PythonRedisLock(PlainLock):
 class KazooLock(PlainLock):
     """An adapter for the locks of kazoo, and for those of tooz on ZooKeeper.
 
-    Each ``acquire`` creates a new lock object, because sharing one between threads is unsafe. When a wait on a shared
-    object times out, it can leave its znode behind, which blocks all later waiters.
+    Each ``acquire`` makes a new lock object: a wait on a shared one that times out can leave its znode behind, which
+    blocks all later waiters.
     """
 
     marked = True
@@ -209,8 +197,7 @@ class KazooLock(PlainLock):
     async def acquire(self, timeout_s: float | None) -> bool:
         lock = self.lock
         self.lock = type(lock)(lock.client, lock.path, lock.data.decode(), lock._exclude_names)
-        # kazoo restarts its timeout whenever another waiter gives up. To enforce the real timeout,
-        # cancel the wait from a timer.
+        # kazoo restarts its timeout whenever another waiter gives up.
         alarm = threading.Timer(timeout_s or 0, self.lock.cancel)
         alarm.daemon = True
         try:
@@ -226,36 +213,27 @@ class KazooLock(PlainLock):
         return False
 
     async def renew(self) -> bool:
-        """Check that this ZooKeeper lock is still held, and return the answer.
-
-        Other kinds of lock extend their lease here. This one need not, because the kazoo client keeps it alive.
-        """
+        """Return whether the lock is still held. The kazoo client keeps it alive."""
         return self.lock._find_node() is not None
 
     async def release(self) -> None:
-        # Kazoo's release() does not report a lost lock. So first call renew(), which only checks
-        # that the lock is still held.
+        # kazoo's release() does not report a lost lock.
         held = await self.renew()
         self.lock.release()
         if not held:
             self.raise_lost()
 
     async def undo(self) -> None:
-        """Clean up after a failed or interrupted use of the lock, by deleting its znode if one is left.
-
-        kazoo does not always delete the znode itself, and a leftover one would block other clients.
-        """
+        """Delete the znode, which kazoo sometimes leaves behind."""
         with contextlib.suppress(self.errors.NoNodeError):
             if node := self.lock._find_node():
                 self.lock._delete_node(node)
 
 
 class ToozLock(PlainLock):
-    """An adapter for a lock of the tooz library with any backend except ZooKeeper. tooz's own
-    coordinator keeps the lock alive.
+    """An adapter for tooz, except on ZooKeeper. tooz's coordinator keeps the lock alive.
 
-    If ``acquire`` is interrupted while its request is in flight, the lock may stay held until
-    its ``lock_timeout`` expires.
+    After an interrupted ``acquire``, the lock may stay held for its ``lock_timeout``.
     """
 
     async def renew(self) -> bool:
@@ -275,17 +253,13 @@ ADAPTERS: dict[str, Callable[[Any], ForeignLease]] = {
     "tooz.drivers.zookeeper": lambda lock: KazooLock(lock._lock),
     "tooz.locking": ToozLock,
 }
-"""The adapters that give other libraries' locks a common interface, by module name.
-
-To find a lock's adapter, look up the module that defines its class, and then those of its base classes.
-"""
+"""The adapters by the module of the lock's class, or of a base class."""
 
 
 def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
-    """Wrap a third-party library's lock in an adapter with a common interface. ``lock`` can also be a
-    function that returns the lock.
+    """Return the adapter for a lock, or for a function that returns one.
 
-    It must be an asyncio lock if ``on_tasks`` is true, and a blocking lock otherwise. Raises `Misuse` if it is not.
+    Raises `Misuse` unless it is an asyncio lock if ``on_tasks``, and else a blocking one.
     """
     if not hasattr(lock, "acquire") and callable(lock):
         lock = lock()

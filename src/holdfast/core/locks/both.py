@@ -1,9 +1,4 @@
-"""Holds two locks at once, one from another library and one from holdfast. This lets a running system
-migrate to holdfast gradually.
-
-The other library's lock is called the old lock, and is acquired first. One timeout covers both locks. The caller ends
-up with either both or neither.
-"""
+"""Holds an old lock, of another library, and a new one, of holdfast: both or neither. The old one is taken first."""
 
 from __future__ import annotations
 
@@ -23,66 +18,51 @@ from .options import LockSpec, check_timeout
 log = get_logger("holdfast.both")
 
 RELEASE_OLD_FOR_S = 600.0
-"""How many seconds to keep retrying the release of another library's lock while that lock's server is unreachable."""
+"""How long a failed release of the old lock is repeated."""
 
 
 async def resolve(result: Any) -> Any:
-    """Await ``result`` if it is awaitable, and return its value. Otherwise return ``result`` unchanged."""
+    """Return ``result``, awaited if it is awaitable."""
     return await result if inspect.isawaitable(result) else result
 
 
 async def release_unused(lease: LeaseBase) -> None:
-    """Release a ``lease`` that was acquired but never given to the application.
-
-    This is the cleanup after a failed attempt to acquire two locks together.
-    """
-    # The timeout of 0.0 means that we try only once to release the lease. If the release fails, it is
-    # retried in the background.
+    """Release a lease that was never given to the application."""
+    # A timeout of 0 tries once, and then in the background.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # No timeout is needed here. With the option `sticky=True`, the client keeps the lease for reuse, so `release()`
-        # normally does not contact the server.
+        # The release of a sticky lease normally sends nothing.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
 
 class ForeignLease(Protocol):
-    """A single acquisition of another library's lock, with methods to acquire, renew and release it."""
+    """One acquisition of the old lock."""
 
     marked: bool
-    """Whether the lock's server stores a unique mark, such as a random token, for this acquisition.
-
-    If so, a failed release is safe to retry: it cannot free the lock after someone else has acquired it.
-    """
+    """Whether the server stores a mark of this acquisition, so that a repeated release frees nobody else's."""
 
     async def acquire(self, timeout_s: float | None) -> bool:
-        """Acquire the wrapped lock, which belongs to a third-party library, and return whether that succeeded in time.
-
-        ``timeout_s=0`` does not wait. ``timeout_s=None`` uses that library's default timeout.
-        """
+        """Return whether the lock was acquired in time. 0 does not wait, and None is the library's default."""
         ...
 
     async def renew(self) -> bool:
-        """Renew this third-party lock, and return False if it was lost. A lock that never expires needs no renewal."""
+        """Renew the lock, and return False if it was lost."""
         ...
 
     async def release(self) -> None:
-        """Release the third-party lock that this adapter wraps. Raises `LeaseLost` if the lock
-        was lost while it was held.
-        """
+        """Release the lock. Raises `LeaseLost` if it was lost."""
         ...
 
     async def undo(self) -> None:
-        """Release the wrapped third-party lock, to roll back an acquisition that failed or was interrupted partway."""
+        """Release the lock after an acquisition that failed or was interrupted."""
         ...
 
 
 class PairedLease(NamedTuple):
-    """Two locks that an application holds together while it migrates to holdfast: its previous library's
-    lock, and a holdfast lock.
-    """
+    """An old and a new lock that are held together."""
 
     session: Session
     old: ForeignLease
@@ -97,15 +77,9 @@ async def acquire(
     timeout_s: float | None,
     block: object = None,
 ) -> Any:
-    """Acquire another library's lock and then a holdfast lock, in order to hold both.
+    """Acquire both locks within one timeout, and return the new lease. After None or an error, neither is held.
 
-    Return the holdfast lease, or None if either lock was not free in time. After a timeout or an
-    error, neither lock is held.
-
-    - ``old`` is the other library's lock, which the application is migrating away from.
-    - ``new`` is a function that takes a timeout and acquires the holdfast lock.
-    - ``spec`` has the name and options of the holdfast lock.
-    - ``block`` is the context manager, if a ``with`` statement is acquiring the locks.
+    ``new`` takes a timeout and acquires the new lock. ``block`` is the context manager, in a ``with`` statement.
     """
     check_timeout(timeout_s)
     now = session.runtime.now
@@ -122,9 +96,7 @@ async def acquire(
             if not await old.acquire(left_s()):
                 return None
             lease = await resolve(new(left_s()))
-            # An application that is migrating to holdfast needs both its old library's lock and the new one. The old
-            # lock may have expired while we waited for the new one, so renew or reacquire it. That takes time, in which
-            # the new one may have ended.
+            # The old lock may have expired meanwhile. Renewing it takes time, in which the new one may end.
             if lease is not None and (await old.renew() or await old.acquire(0)) and lease.is_held:
                 held.include(spec.key, held.push(_key(spec), PairedLease(session, old, lease), block))
                 return lease
@@ -132,24 +104,18 @@ async def acquire(
             if last(session, spec) is not pair_before:
                 pop(session, spec, block)
             if lease is None and held.top(spec.key) is not lease_before:
-                # An exception such as KeyboardInterrupt can arrive after the lock was acquired but before `lease` was
-                # assigned. Find the lease among those that are held, so that `_undo` releases it.
+                # An interrupt can arrive after the lock was acquired, but before `lease` was assigned.
                 lease = held.top(spec.key)
             await _undo(session, old, lease)
             raise
-        # We need two locks at once, and at least one is missing. Release whatever we hold. A retry must take the other
-        # library's lock, `old`, first again, or two clients could deadlock.
+        # A retry must take the old lock first again, or two clients could deadlock.
         await _undo(session, old, lease)
         if lease is None or left_s() == 0:
             return None
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
-    """Return the pair of locks that the current thread or task acquired last for ``spec``, or None if it holds none.
-
-    An application that is migrating to holdfast takes locks in pairs: its previous library's lock, and
-    the holdfast lock ``spec``.
-    """
+    """Return the pair that the current thread or task acquired last, if it holds one."""
     pair: PairedLease | None = session.held_leases.top(_key(spec))
     return pair
 
@@ -161,11 +127,7 @@ def not_released_by(session: Session, spec: LockSpec, block: object) -> Any:
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Record that the current thread or task no longer holds a pair of locks: one from holdfast
-    and one from another library.
-
-    Return the pair, which the caller must then release. Raises `Misuse` if the pair is not held.
-    """
+    """Forget a pair of the current thread or task, and return it to be released. Raises `Misuse` if it holds none."""
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
     except KeyError:
@@ -177,13 +139,10 @@ def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
 
 
 async def release(pair: PairedLease, release_new: Callable[[], Any], error: BaseException | None = None) -> None:
-    """Release the two locks that an application holds while it migrates to holdfast from another library.
+    """Release the new lock, and then the old one even if that failed.
 
-    First call ``release_new`` to release the holdfast lock. Then release the old library's
-    lock, even if that call failed.
-
-    ``error`` is an exception that the caller is already handling, if any. If the second release fails after an earlier
-    exception, the failure is added to that exception as a note instead of being raised.
+    ``error`` is the exception that the caller is handling. After an exception, a failure of the second release becomes
+    a note on it.
     """
     try:
         await resolve(release_new())
@@ -195,8 +154,7 @@ async def release(pair: PairedLease, release_new: Callable[[], Any], error: Base
 
 async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
     if pair.session.abandoned:
-        # This process is a forked child. The third-party lock `pair.old` still belongs to the
-        # parent, so do not release it.
+        # In a forked child, the old lock still belongs to the parent.
         return
     try:
         await pair.old.release()
@@ -212,12 +170,7 @@ async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
 
 
 async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
-    """Release both locks after a failed attempt to acquire them together. Ctrl-C or a cancellation
-    does not stop this cleanup.
-
-    ``old`` is a lock from another library. ``lease`` is the lease on a holdfast lock, or None if
-    that lock was not acquired.
-    """
+    """Release both locks after a failed acquisition. No interrupt stops this."""
     begun = False
 
     async def undo() -> None:
@@ -234,8 +187,7 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
             await release_unused(lease)
     finally:
         try:
-            # Release the other library's lock in the current thread, because some libraries let only the holding thread
-            # do so. If Ctrl-C or a cancellation interrupts this call, it is retried below, possibly in another thread.
+            # Some libraries let only the holding thread release. After an interrupt, it is tried again below.
             await undo()
         except BaseException as error:
             interrupt, begun = error, False
@@ -251,11 +203,7 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
 
 
 def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -> None:
-    """Log ``error``, a failure to release the third-party lock ``old``. Retry in the background if that is safe.
-
-    A retry is safe only if the lock's server checks who is releasing the lock. Otherwise it could free a lock
-    that someone else now holds.
-    """
+    """Log a failed release of the old lock, and repeat it in the background if that is safe."""
     if old.marked:
         log.warning(
             "could not release the first of the two locks passed to Both(), and will try again: %s",
@@ -279,11 +227,7 @@ async def _repeat_undo(session: Session, old: ForeignLease) -> None:
 
 
 def check_pair(old: Any, new: Any) -> None:
-    """Check that the locks ``old`` and ``new`` can be combined in a `Both`, which holds two locks together during a
-    migration from one to the other.
-
-    Raise `Misuse` if ``new`` is reentrant, or if both are the same lock.
-    """
+    """Raise `Misuse` if ``new`` is reentrant, or if both are the same lock."""
     if new._spec.reentrant:
         raise Misuse("the second lock passed to Both() cannot be reentrant: create that lock without reentrant=True")
     if type(old) is type(new) and old._client is new._client and old._spec.key == new._spec.key:

@@ -20,7 +20,7 @@ IDLE_S = 1.0
 
 
 class PooledConnection(Protocol):
-    """A server connection that can be kept in a pool. Only one thread uses the connection at a time."""
+    """A connection that one thread uses at a time."""
 
     closed: bool
     idle_since: float
@@ -64,13 +64,11 @@ class ConnectionPool(Generic[C]):
         self._server = server
         self._refresh = refresh
         self.idle: deque[C] = deque()
-        """The open connections that are not in use. The most recently returned one is at the end. Code that bypasses
-        `take` and `give_back` skips their checks, such as whether a connection still works.
-        """
+        """The connections that are not in use, the latest at the end. Only `take` and `give_back` check them."""
         self._open: set[C] = set()
         self._connecting = 0
         self._waiting: deque[ThreadQueue[C | None]] = deque()
-        # The lock must be reentrant, because a signal handler may use the pool while its own thread holds the lock.
+        # Reentrant, because a signal handler may use the pool.
         self._lock = threading.RLock()
         self.closed = False
 
@@ -79,13 +77,10 @@ class ConnectionPool(Generic[C]):
         return iter(list(self._open))
 
     def take(self, timeout_s: float, *, waits: bool = True, connect_s: float = math.inf) -> C:
-        """Take an idle connection from the pool, or open a new one. If the pool is full and all connections are
-        in use, wait for a free one.
+        """Take an idle connection, open a new one, or wait for a free one.
 
-        There are two keyword options. ``waits=False`` opens an extra connection instead of waiting. ``connect_s``
-        limits the seconds for opening a connection.
-
-        Raises `NoFreeConnection` after ``timeout_s`` seconds, and `Misuse` if the pool is closed.
+        ``waits=False`` opens an extra one instead of waiting. ``connect_s`` limits the time for opening. Raises
+        `NoFreeConnection` after ``timeout_s``, and `Misuse` if the pool is closed.
         """
         while self.idle:
             try:
@@ -155,9 +150,7 @@ class ConnectionPool(Generic[C]):
         self.discard_idle()
 
     def _check(self, connection: C, timeout_s: float) -> C | None:
-        """Test an idle connection, and return it if it still works. Otherwise discard it, and return a replacement,
-        or None if none was opened.
-        """
+        """Return an idle connection if it still works, and else its replacement or None."""
         usable: C | None
         try:
             if self._refresh is not None:
@@ -177,18 +170,13 @@ class ConnectionPool(Generic[C]):
         if self.closed:
             raise Misuse("this client is closed")
         descriptors.watch(self, ConnectionPool[C].discard_idle)
-        # Earlier attempts may have used up the whole timeout. Keep it positive, because a socket
-        # rejects a negative timeout.
+        # Earlier attempts may have used up the timeout, and a socket rejects a negative one.
         connection = self._connect(max(0.001, timeout_s))
         self._open.add(connection)
         return connection
 
     def _wait(self, timeout_s: float) -> C | None:
-        """Wait up to ``timeout_s`` seconds for another thread to return a connection to the
-        pool, and take that connection.
-        """
-        # `ticket` will receive a free connection, or None if the pool has room for a new one. After None, the caller
-        # has to open that connection.
+        """Wait for a free connection. None means that the pool has room, and the caller has to open one."""
         ticket = self._new_queue()
         self._waiting.append(ticket)
         self._serve()
@@ -205,9 +193,7 @@ class ConnectionPool(Generic[C]):
             raise
 
     def _leave_queue(self, ticket: ThreadQueue[C | None]) -> bool:
-        """Remove a thread's ``ticket`` from the queue of threads that wait for a pooled connection. Return False if it
-        was no longer in the queue.
-        """
+        """Stop waiting. Return False if the ticket has been served already."""
         with self._lock:
             if ticket not in self._waiting:
                 return False

@@ -1,4 +1,4 @@
-"""Adds advice to TLS errors that are caused by the stricter certificate checks of Python 3.13 and later."""
+"""Adds advice to TLS errors."""
 
 from __future__ import annotations
 
@@ -10,18 +10,11 @@ STRICT_RULES = (
     "Key usage keyCertSign invalid",
     "requires at least X509v3",
 )
-"""Phrases by which to recognise OpenSSL's errors about certificates that break RFC 5280.
-
-Python rejects such certificates since version 3.13 (VERIFY_X509_STRICT). PostgreSQL connections are not affected,
-because libpq accepts them.
-"""
+"""Phrases in OpenSSL's errors about certificates that break RFC 5280. libpq accepts those certificates."""
 
 
 def reason(error: object) -> str:
-    """Return the message of a connection error.
-
-    If the cause is the stricter certificate check of Python 3.13 and later, add how to fix the server's certificate.
-    """
+    """Return the message of a connection error, with advice if Python's strict checks are the cause."""
     text = str(error)
     if not any(rule in text for rule in STRICT_RULES):
         return text

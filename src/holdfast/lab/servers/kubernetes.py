@@ -1,7 +1,4 @@
-"""Starts a local Kubernetes API server and its etcd for tests.
-
-There are no worker nodes, since the tests only need to read and write API objects.
-"""
+"""Starts a Kubernetes API server and its etcd, without worker nodes."""
 
 from __future__ import annotations
 
@@ -75,16 +72,13 @@ class KubernetesServer(ServerProcess):
         super().launch()
 
     def _openssl(self, command: str) -> None:
-        """Run ``openssl`` with the arguments in ``command``, to create a certificate or a
-        certificate signing request.
-        """
         key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
         name, _, options = command.partition(" ")
         arguments = [name, *(key.split() if name == "req" else ()), *options.split()]
         self.run_program(["openssl", *arguments])
 
     def certificate(self, user: str) -> tuple[Path, Path]:
-        """Create a certificate by which a user can log in. Return its file, and the file with its key."""
+        """Return the files of a new client certificate and its key."""
         self._openssl(f"req -subj /CN={user} -keyout {user}.key -out {user}.csr")
         self._openssl(f"x509 -req -in {user}.csr -CA clients.crt -CAkey clients.key -CAcreateserial -out {user}.crt")
         return self.folder / f"{user}.crt", self.folder / f"{user}.key"
@@ -105,7 +99,7 @@ class KubernetesServer(ServerProcess):
     def request(
         self, method: str, path: str, body: Any = None, timeout_s: float = 30, token: str = ADMIN
     ) -> tuple[int, Any]:
-        """Send a request to the Kubernetes API server, and return the status and the parsed reply."""
+        """Return the status and the parsed reply of a request."""
         tls = ssl.create_default_context(cafile=str(self.ca))
         connection = http.client.HTTPSConnection(self.address, timeout=timeout_s, context=tls)
         try:
@@ -129,7 +123,7 @@ class KubernetesServer(ServerProcess):
         return f"space-{self._count}"
 
     def new_namespace(self) -> str:
-        """Create a Kubernetes namespace in which a user has only the rights that holdfast needs."""
+        """Create a namespace in which the worker has only the rights that holdfast needs."""
         self._count += 1
         name = self._newest_namespace
         self.create("/api/v1/namespaces", "Namespace", name)
@@ -143,10 +137,7 @@ class KubernetesServer(ServerProcess):
         return name
 
     def kubeconfig(self, namespace: str, user: dict[str, Any] | None = None, port: int = 0) -> Path:
-        """Write a kubeconfig file, and return its path.
-
-        ``user`` has the credentials, by default the worker account's token. ``port`` replaces the server's own.
-        """
+        """Write a kubeconfig, by default with the worker's token and the server's own port."""
         cluster = {"server": f"https://127.0.0.1:{port or self.port}", "certificate-authority": str(self.ca)}
         content = {
             "current-context": "test",
@@ -163,14 +154,10 @@ class KubernetesServer(ServerProcess):
         return f"kubernetes://?kubeconfig={self.kubeconfig(self.new_namespace())}"
 
     def url_by_port(self, port: int) -> str:
-        """Return a ``kubernetes://`` URL that reaches this test server through ``port``, such as the port
-        of a proxy in front of it.
-
-        The URL selects the Kubernetes namespace that was created most recently.
-        """
+        """Return the URL of the newest namespace through ``port``, such as a proxy's."""
         return f"kubernetes://?kubeconfig={self.kubeconfig(self._newest_namespace, port=port)}"
 
     @property
     def url(self) -> str:
-        """A holdfast URL for this server. Each access returns a URL with a new, empty Kubernetes namespace."""
+        """A URL with a new, empty namespace each time."""
         return self.new_url()
