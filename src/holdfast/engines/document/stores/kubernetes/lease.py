@@ -1,13 +1,23 @@
-"""Converts between Leases and documents. An annotation has the document, and the spec shows its first holder."""
+"""Converts between Leases and documents. An annotation has the document, and the spec shows its first holder.
+
+Other programs may use a named Lease too, and write only its spec. Such a rival is shown to the engine as the first
+claim of the queue, and each change of the spec as its renewal. So it expires by the rule of client-go: when the spec
+has stayed unchanged for its duration.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import json
 import math
+import re
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from .....clock import wall
+from .....contract import LAYOUT
+from .....errors import Misuse, shown
+from ...names import key_of
 from ...store import Document
 from .api import fields
 
@@ -21,7 +31,10 @@ KEY = "holdfast/key"
 """The label by which listings and watches select Leases."""
 
 RIVAL = "rival"
-"""The id of the claim that stands for another program's holder of a named Lease."""
+"""The id of the claim that stands for a rival."""
+
+MOVED = '{"layout":"of ?lease='
+"""The start of the note that stands in an election's usual place. Every release refuses it as an unknown layout."""
 
 MOST = 2**31 - 1
 """The highest number in a spec."""
@@ -75,6 +88,47 @@ def document_in(lease: dict[str, Any]) -> Document:
     text = annotations.pop(DOCUMENT, "")
     holder = holder_in(text)
     return Document(text, LeaseVersion(metadata, fields(lease.get("spec")), _renewal(holder) if holder else None))
+
+
+def tail_of(name: str) -> str:
+    """Return the end of the key of the election on the Lease ``name``. No namespace changes it."""
+    if not re.fullmatch(r"(?=.{1,253}$)[a-z0-9]+((-+|\.)[a-z0-9]+)*", name) or name.startswith(PREFIX):
+        raise Misuse(
+            f"{shown(name)} cannot name a Lease: use lower-case letters, digits, - and ., and not {PREFIX} at the start"
+        )
+    return key_of("queue", "", f"election:{name}").split(".", 2)[2]
+
+
+def with_rival(name: str, found: Document, last_token: int) -> Document:
+    """Return the document of the Lease ``name`` with what rivals have done since it was written.
+
+    ``last_token`` is that of the election's usual place.
+    """
+    empty = {"layout": LAYOUT, "name": f"election:{name}", "writes": 0, "recent": [], "token": last_token}
+    found = found._replace(text=found.text or json.dumps(empty))
+    spec: dict[str, Any] = found.version.spec
+    holder, first = spec.get("holderIdentity") or "", holder_in(found.text)
+    renewals = int(hashlib.sha256(json.dumps(spec, sort_keys=True).encode()).hexdigest()[:13], 16)
+    if first and first["id"] == RIVAL:
+        if first["renewals"] == renewals:
+            return found
+    elif not holder or (first and holder == identity_of(name, first)):
+        # Our holder stays even if the spec is empty: a rival that resigns late may clear its successor's name.
+        return found
+    # A rival that has resigned expires at once, which admits the next claim.
+    ttl_s = spec.get("leaseDurationSeconds", 0) if holder else 0
+    rival = {"id": RIVAL, "token": 1, "owner": holder, "inbox": "", "weight": 1, "capacity": 1, "admitted": True}
+    rival |= {"ttl": ttl_s, "since": time_of(spec.get("acquireTime")), "ends": 0, "renewals": renewals}
+    queue = json.loads(found.text)
+    waiting = [claim for claim in queue.get("claims", ()) if not claim.get("admitted")]
+    # The engine takes a reported change only if it counts more writes.
+    queue |= {
+        "capacity": 1,
+        "announces": True,
+        "claims": [rival, *waiting],
+        "writes": queue["writes"] + 2 - bool(holder),
+    }
+    return found._replace(text=json.dumps(queue))
 
 
 def label_of(key: str) -> str:

@@ -18,8 +18,7 @@ from ..http_date import seconds_of
 from .access import KUBECONFIG, ClientAccess, ClusterAccess, PodAccess
 from .api import ApiServer, fields
 from .kubeconfig import KubeconfigAccess
-from .lease import DOCUMENT, KEY, PREFIX, document_in, holder_in, lease_of
-from .named_lease import MOVED, tail_of, with_rival
+from .lease import DOCUMENT, KEY, MOVED, PREFIX, document_in, holder_in, lease_of, tail_of, with_rival
 from .watch import LeaseWatch
 
 LISTING_S = 10.0
