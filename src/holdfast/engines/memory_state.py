@@ -1,7 +1,4 @@
-"""The data of the in-memory engine, and the operations on its locks and stored values.
-
-This is the reference implementation: all other engines are tested against it.
-"""
+"""The data and operations of the engine in memory: the reference that all others are tested against."""
 
 from __future__ import annotations
 
@@ -47,14 +44,12 @@ class _Cell:
 
 
 class MemoryState:
-    """All the data of the in-memory engine, such as who holds or waits for each lock, and the
-    values that clients have stored.
-    """
+    """All turnstiles and cells."""
 
     # Callers must hold the mutex `self.lock` while they call any method.
 
     Changes: ClassVar[type[QueueChange]] = QueueChange
-    """The class that computes how a lock's queue changes when clients join it, leave it or renew their leases."""
+    """The class that computes the changes of queues."""
 
     def __init__(
         self,
@@ -65,10 +60,9 @@ class MemoryState:
     ) -> None:
         # The clock by which leases expire, in seconds.
         self.clock = clock
-        # For how many seconds a release is remembered, so that a delayed "acquire" request cannot take the lock again.
-        # Only tests that delay or duplicate requests need this.
+        # How long tombstones are kept. Only tests that delay or duplicate requests need them.
         self.tombstone_s = TOMBSTONE_S if tombstones else 0.0
-        # A function that returns the current time in microseconds. New fencing tokens are based on this timestamp.
+        # The time in microseconds, for new tokens.
         self.tokens_us = tokens_us
         self.identity = f"memory:{os.urandom(8).hex()}"
         self.lock = threading.RLock()
@@ -77,14 +71,11 @@ class MemoryState:
         self.calls = 0
         self.queues: dict[str, ClaimQueue] = {}
         self.last_token = 0
-        # A tombstone records that a client has left a lock's queue, so that a delayed request cannot add it again.
-        # Tombstones are kept in order of expiry.
+        # The tombstones are in order of expiry.
         self.tombstones: OrderedDict[tuple[str, str], Tombstone] = OrderedDict()
         self.cells: dict[str, _Cell] = {}
         self.inboxes: dict[str, Deliver] = {}
         self.watchers: dict[str, set[str]] = {}
-
-    # The following methods operate on turnstiles (the queues of locks, semaphores, elections and groups).
 
     def _change(self, turnstile: Turnstile, operate: Callable[[QueueChange], T], claim_id: str = "") -> T:
         address, key = turnstile.address, (turnstile.address, claim_id)
@@ -100,8 +91,7 @@ class MemoryState:
             try:
                 reply = operate(change)
             except Misuse as error:
-                # Raise the error later, after the lock's queue has been saved. Expired entries may already have been
-                # removed from the queue, and that change must not be lost.
+                # Raise it after the queue is saved, from which expired claims may have been removed.
                 reply = error
             after, token, buried = change.after, change.last_token, change.tombstones.get(claim_id)
             if self.calls != calls:
@@ -164,8 +154,6 @@ class MemoryState:
     def _signal(self, inbox: str, signal: Signal) -> None:
         if deliver := self.inboxes.get(inbox):
             deliver(signal)
-
-    # The following methods work on cells (values that only a lock's holder may write).
 
     def _open(self, name: str, fence: Fence) -> CellReply:
         cell = self.cells.get(name)

@@ -23,9 +23,7 @@ CLOCK_READINGS = 8
 
 
 class ClockOffset(NamedTuple):
-    """The measured difference between a server's clock and this machine's. ``offset_s`` is accurate to
-    within ``within_s`` seconds.
-    """
+    """How far a server's clock is from this machine's, to within ``within_s``."""
 
     offset_s: float
     within_s: float
@@ -37,25 +35,20 @@ class NodeFacts:
 
     where: str
     says: Mapping[str, str] = field(default_factory=dict[str, str])
-    """The settings and statistics that the server reported. The keys are the server's own
-    names, such as "maxmemory".
-    """
+    """What the server has reported, by its own names, such as "maxmemory"."""
     unread: Mapping[str, str] = field(default_factory=dict[str, str])
     """Settings that could not be read, and why."""
     clock: ClockOffset | None = None
     trips_s: Sequence[float] = ()
     """How long each measured round trip took."""
     pairs_s: Sequence[float] = ()
-    """Samples of roughly how many seconds it takes to acquire and release a free lock.
-
-    No lock is really taken. Each sample times two read-only calls that imitate the real requests in size.
-    """
+    """How long an uncontended lock takes, imitated by two reads of the same size."""
     trouble: str = ""
     """Why the server could not be reached, if it could not."""
 
 
 class ServerAccess(NamedTuple):
-    """How a client connects to the lock servers: their host names, and whether it uses authentication and TLS."""
+    """The servers' hosts, and whether the client uses authentication and TLS."""
 
     hosts: tuple[str, ...]
     """The names or addresses of the servers, without ports."""
@@ -68,29 +61,20 @@ class ServerAccess(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class EngineFacts:
-    """The settings and state of the servers that store the locks, such as a Redis or etcd cluster. The command
-    `holdfast doctor` checks them for problems.
-    """
+    """The settings and state of an engine's servers."""
 
     engine: str
     nodes: Sequence[NodeFacts]
     says: Mapping[str, str] = field(default_factory=dict[str, str])
-    """Facts about the deployment as a whole, such as how many Redis sentinels answer. Maps the name of each fact
-    to its value.
-    """
+    """Facts about the whole deployment by name, such as how many sentinels answer."""
     unread: Mapping[str, str] = field(default_factory=dict[str, str])
-    """The deployment-wide settings that could not be read. Maps the name of each setting to the reason."""
+    """Those that could not be read, with the reason."""
     ttl_s: float | None = None
-    """The lease duration in seconds, on engines where all leases of a client must have the
-    same duration. Otherwise None.
-    """
+    """The TTL, on engines where all leases of a client must have the same."""
     least_ttl_s: float = 0.0
     most_ttl_s: float | None = None
     access: ServerAccess | None = None
-    """The servers' host names, and how secure the connection to them is.
-
-    None if the engine uses no network, as with a SQLite file or a Unix socket.
-    """
+    """None if the engine uses no network, as with a SQLite file or a Unix socket."""
 
 
 def read_facts(engine: Engine, *, timeout_s: float, measure_s: float) -> EngineFacts:
@@ -109,11 +93,7 @@ def read_facts(engine: Engine, *, timeout_s: float, measure_s: float) -> EngineF
 
 
 def ask_each(servers: Sequence[tuple[str, Callable[[], NodeFacts]]]) -> list[NodeFacts]:
-    """Call a function for each server, and return the results.
-
-    ``servers`` has pairs of an address and a function. If a function fails, the result for that server contains only
-    the text of the error. If all fail, one of the errors is raised.
-    """
+    """Call the function of each address. A failure becomes a text in its result; if all fail, one is raised."""
     nodes: list[NodeFacts] = []
     refusal: HoldfastError | None = None
     for where, read in servers:
@@ -121,8 +101,7 @@ def ask_each(servers: Sequence[tuple[str, Callable[[], NodeFacts]]]) -> list[Nod
             nodes.append(read())
         except HoldfastError as error:
             if not isinstance(error, ConnectionError):
-                # If every server fails, raise this error rather than a generic `Unavailable`. It names a specific
-                # problem, such as a wrong password.
+                # This error names the problem, such as a wrong password, which `Unavailable` would not.
                 refusal = error
             nodes.append(NodeFacts(where, trouble=str(error)))
     if all(node.trouble for node in nodes):

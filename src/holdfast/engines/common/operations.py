@@ -1,8 +1,4 @@
-"""Runs engine operations that are written as generators.
-
-An operation does no I/O itself. It yields requests, and receives the replies as the result of ``yield``. So the same
-operation works with blocking connections (`run`) and with asyncio connections (`run_async`).
-"""
+"""Runs operations on blocking connections (`run`) and on those of asyncio (`run_async`)."""
 
 from __future__ import annotations
 
@@ -19,11 +15,11 @@ R = TypeVar("R")
 Operation = Generator[Sequence[Any], list[Any], Any]
 
 AT_ONCE = 100
-"""The maximum number of engine operations in one batch. The requests of a batch are sent to the server together."""
+"""The most operations whose requests are sent together."""
 
 
 def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:
-    """Run a generator that yields requests: send each request with ``exchange``, and return the generator's result."""
+    """Send each request of an operation with ``exchange``, and return its result."""
     try:
         requests = next(operation)
         while True:
@@ -35,10 +31,7 @@ def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:
 
 
 async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Awaitable[R]]) -> T:
-    """Run the generator ``operation`` to its end, and return its result.
-
-    For each request that it yields, await ``exchange(request)`` and send the reply back into the generator.
-    """
+    """Do what `run` does, but await ``exchange``."""
     try:
         requests = next(operation)
         while True:
@@ -50,11 +43,7 @@ async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Await
 
 
 def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any], T]:
-    """Wrap ``request`` in a generator that leaves the I/O to its caller.
-
-    The generator yields the request, and the caller passes the server's reply back in with ``send()``. That reply
-    becomes the generator's return value.
-    """
+    """Return the operation that sends one request."""
     body: Any = request.body
     if callable(body):
         return request.parse((yield from body()))  # pyright: ignore[reportGeneralTypeIssues]
@@ -65,38 +54,28 @@ def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any],
 
 
 def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split a list of database operations into batches, each to be sent to the server together.
-
-    The first operation gets a batch to itself, because the others may depend on it. For example, it may create an
-    etcd lease that they share.
-    """
+    """Split operations into batches. The first is alone, since the others may need it, as for a lease of etcd."""
     yield operations[:1]
     for start in range(1, len(operations), AT_ONCE):
         yield operations[start : start + AT_ONCE]
 
 
 class ParallelOperations:
-    """A group of generators that each yield requests to a server. They are advanced in lockstep, so that their
-    requests can be sent as one batch.
-    """
+    """Operations that advance in lockstep, so that their requests are sent as one batch."""
 
-    # To use this class, send `self.requests` to the server and pass the replies to `receive`. Repeat until no requests
-    # are left. `self.results` then has each operation's return value or exception.
+    # Send `requests` and pass the replies to `receive`, until none are left. `results` then has each operation's value
+    # or exception.
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         self._operations = list(operations)
         self.results: list[Any] = [None] * len(self._operations)
         self.requests: list[Any] = []
-        # Several generators add their server requests to the one list `self.requests`. To route the replies back, keep
-        # a pair (generator's index, number of requests) for each unfinished generator.
+        # The index of each unfinished operation, and the number of its requests.
         self._counts: list[tuple[int, int]] = []
         self._advance([(index, None) for index in range(len(self._operations))])
 
     def receive(self, replies: list[Any]) -> None:
-        """Distribute the server's ``replies`` to a batch of requests among the operations that made those requests.
-
-        Each operation is a generator. It is resumed with its own replies, and runs until its next request or its end.
-        """
+        """Resume each operation with its own replies."""
         shares: list[tuple[int, list[Any] | None]] = []
         start = 0
         for index, count in self._counts:

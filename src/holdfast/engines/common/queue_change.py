@@ -1,9 +1,4 @@
-"""Computes how a lock's queue changes when clients join it, leave it or renew their leases.
-
-The inputs are the queue, the current time and the operation. The outputs are the new queue, the reply and the
-notifications to send. This module does no I/O and reads no clock. The in-memory engine and the
-document-store engine share it.
-"""
+"""Computes a turnstile's next queue, reply and signals, without I/O, for the engines in memory and on documents."""
 
 from __future__ import annotations
 
@@ -43,8 +38,7 @@ NEW_RENEWAL = Renewal()
 class QueueEntry(NamedTuple):
     """One client's entry in the queue of a lock."""
 
-    # `wanted` is set once this client has been told that other clients are waiting for the lock. `renewals` counts how
-    # often its lease was renewed.
+    # `wanted` is set once the holder has been told that others wait.
 
     claim: Claim
     capacity: int
@@ -58,7 +52,7 @@ class QueueEntry(NamedTuple):
 
 
 class Tombstone(NamedTuple):
-    """A note that a client has left the queue of a lock, so that a delayed request cannot add it again."""
+    """A note that a claim has left, so that a delayed request cannot add it again."""
 
     # `existed` says whether the client was in the queue when it left.
 
@@ -78,12 +72,10 @@ NO_TOMBSTONES: Mapping[str, Tombstone] = {}
 
 
 class QueueChange:
-    """One update to a lock's queue of holders and waiters, such as a client joining, leaving or renewing its lease.
+    """One update of a queue. It begins by dropping expired claims, and admitting the next.
 
-    Every update first drops expired entries, and grants the lock to whoever is next.
-
-    This class does no I/O. The caller must save the new queue, ``after``, and then send the notifications in
-    ``signals``. Each is a (recipient, notification) pair, where the recipient None means all watchers of the queue.
+    The caller must save ``after``, and then send ``signals``: pairs of an inbox, or None for all watchers, and a
+    signal.
     """
 
     def __init__(
@@ -113,14 +105,8 @@ class QueueChange:
         """The lock's queue after this update, or None if the queue is now empty."""
         return ClaimQueue(self.turnstile, self.claims) if self.claims else None
 
-    # The following methods are the operations that clients can request on a lock's queue.
-
     def enter(self, claim: Claim, nowait: bool) -> ClaimStatus:
-        """Add a client's lock request to the queue, and return its status. With ``nowait``, add it
-        only if it is granted at once.
-
-        Raises `Misuse` if the lock is in use with a different capacity (number of permits).
-        """
+        """Add a claim, with ``nowait`` only if it is admitted at once. Raises `Misuse` if capacities disagree."""
         buried = self.tombstones.get(claim.id)
         if buried is not None and buried.until > self._moment.now:
             return ClaimStatus(State.TOMBSTONED)
@@ -145,10 +131,9 @@ class QueueChange:
         return self.status(claim.id)
 
     def leave(self, claim_id: str, tombstone: bool, tombstone_s: float = TOMBSTONE_S) -> bool:
-        """Remove a client's entry from the queue of a lock, and return whether the entry was there.
+        """Remove a claim, and return whether it was there.
 
-        If ``tombstone`` is true, or the entry was not there, also keep a record of the removal. That record stops a
-        delayed request from adding the entry again. It is kept for ``tombstone_s`` seconds; with 0, none is kept.
+        With ``tombstone``, or if it was not there, keep a tombstone for ``tombstone_s``; with 0, none.
         """
         buried, now = self.tombstones.get(claim_id), self._moment.now
         if buried is not None and buried.until > now:
@@ -202,8 +187,6 @@ class QueueChange:
         admitted = sum(entry.admitted for entry in self.claims.values())
         return Listed(self.turnstile, admitted, len(self.claims) - admitted)
 
-    # The following methods are the steps from which the operations on a lock's queue are built.
-
     def admit(self) -> None:
         """Admit the waiters that fit, and signal them.
 
@@ -225,12 +208,9 @@ class QueueChange:
         self._announce()
 
     def mark_wanted(self) -> None:
-        """Tell the lock's holders that another client is waiting for the lock: flag their queue entries as ``wanted``,
-        and prepare a notification for each. Holders that are already flagged are skipped.
-        """
+        """Signal to the holders that others wait, once for each."""
         for id, entry in self.claims.items():
             if entry.admitted and not entry.wanted:
-                # Assigning to an existing key does not resize the dictionary, so it is safe during the iteration.
                 self.claims[id] = entry._replace(wanted=True)
                 self.signals.append((entry.claim.inbox, Signal(model.WANTED, id)))
                 self.changed = True
@@ -240,9 +220,7 @@ class QueueChange:
             self.signals.append((None, Signal(model.CHANGED, self.turnstile.address)))
 
     def status(self, claim_id: str) -> ClaimStatus:
-        """Return the status of the lock request ``claim_id``: whether it holds the lock or is still
-        waiting, and its fencing token.
-        """
+        """Return the status of a claim."""
         entry = self.claims[claim_id]
         if entry.admitted:
             wanted = entry.wanted or not all(other.admitted for other in self.claims.values())
