@@ -11,7 +11,7 @@ import selectors
 import socket
 import ssl
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -159,7 +159,7 @@ class HttpClient:
         return OutcomeUnknown(text) if is_write else Throttled(text, reply.pause_s or PAUSE_S)
 
     @contextlib.contextmanager
-    def stream(self, timeout_s: float) -> Iterator[HttpConnection]:
+    def stream(self, timeout_s: float) -> Generator[HttpConnection]:
         """Open a connection outside the pool, for a response that goes on for long."""
         self._prepare(timeout_s)
         connection = self._connect(timeout_s)

@@ -174,7 +174,7 @@ def _parsed(file: Path) -> dict[str, Any]:
 def _with_paths(entry: dict[str, Any], folder: Path) -> dict[str, Any]:
     """Return an entry with absolute paths."""
     names = ("certificate-authority", "client-certificate", "client-key", "tokenFile")
-    found = entry | {name: str(folder / entry[name]) for name in names if entry.get(name)}
+    found: dict[str, Any] = entry | {name: str(folder / entry[name]) for name in names if entry.get(name)}
     login = found.get("exec")
     if login and os.path.dirname(login["command"]):  # a bare command name is looked up in PATH
         found["exec"] = {**login, "command": str(folder / login["command"])}

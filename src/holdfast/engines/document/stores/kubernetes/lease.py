@@ -104,7 +104,7 @@ def with_rival(name: str, found: Document, last_token: int) -> Document:
 
     ``last_token`` is that of the election's usual place.
     """
-    empty = {"layout": LAYOUT, "name": f"election:{name}", "writes": 0, "recent": [], "token": last_token}
+    empty = {"layout": LAYOUT, "name": f"election:{name}", "writes": 0, "recent": (), "token": last_token}
     found = found._replace(text=found.text or json.dumps(empty))
     spec: dict[str, Any] = found.version.spec
     holder, first = spec.get("holderIdentity") or "", holder_in(found.text)
