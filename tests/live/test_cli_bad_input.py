@@ -124,6 +124,7 @@ def test_ctrl_c_while_the_command_is_being_loaded_ends_it_without_a_traceback(tm
         check=False,
         capture_output=True,
         text=True,
+        start_new_session=True,  # At a terminal it would die of the signal.
     )
     assert (done.returncode, done.stderr) == (130, "")
 

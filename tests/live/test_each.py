@@ -48,6 +48,7 @@ class Jobs:
         process = subprocess.Popen(
             [*PROGRAM, "each", job, "--engine", self.url, *arguments],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=self.folder,
+            start_new_session=True,
         )  # fmt: skip
         self.started.append(process)
         assert process.stdin is not None
@@ -406,7 +407,9 @@ def test_a_process_without_items_waits_and_work_begins_while_the_input_is_writte
 
 def test_a_silent_input_can_be_interrupted(jobs: Jobs) -> None:
     command = [*PROGRAM, "each", "job", "--engine", jobs.url, "--", "true", "{}"]
-    process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    process = subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
+    )
     jobs.started.append(process)
     assert process.stderr is not None
     assert b"still waiting" in [process.stderr.readline(), process.stderr.readline()][1]

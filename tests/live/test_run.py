@@ -356,7 +356,7 @@ def test_what_cmd_started_is_ended_though_cmd_itself_went_at_once(on_sqlite: Com
     assert not is_running(int((on_sqlite.folder / "started").read_text()))
 
 
-def test_without_its_engine_cmd_is_stopped_when_the_lease_is_over(redis_server: RedisServer, tmp_path: Path) -> None:
+def test_without_its_engine_cmd_is_stopped_before_the_lease_is_over(redis_server: RedisServer, tmp_path: Path) -> None:
     commands = Commands(tmp_path, redis_server.url)
     try:
         run = commands.holding("x", "--ttl", "5", script="trap 'echo TERM > heard; exit 0' TERM")
@@ -381,7 +381,7 @@ def test_when_run_is_killed_cmd_gets_sigterm(on: Commands) -> None:
 
 
 def test_when_run_is_killed_an_embedded_lock_lasts_as_long_as_cmd(on_sqlite: Commands) -> None:
-    run = on_sqlite.holding("x", "--ttl", "600", script="trap '' TERM")
+    run = on_sqlite.holding("x", "--ttl", "600", "--grace", "600", script="trap '' TERM")
     run.kill()
     run.wait()
     assert on_sqlite.run("run", "x", "--timeout", "0", "--", "true").code == 75
@@ -391,11 +391,12 @@ def test_when_run_is_killed_an_embedded_lock_lasts_as_long_as_cmd(on_sqlite: Com
     assert on_sqlite.ended(waiter).code == 0  # long before the lease of 600 s would have ended
 
 
-def test_when_run_is_killed_a_lock_on_redis_lasts_as_long_as_its_lease(on_redis: Commands) -> None:
-    run = on_redis.holding("x", "--ttl", "5", script="trap '' TERM")
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere nobody ends CMD")
+def test_when_run_is_killed_a_deaf_cmd_is_killed_by_the_end_of_the_lease(on_redis: Commands) -> None:
+    run = on_redis.holding("x", "--ttl", "5", "--grace", "600", script="trap '' TERM")
     cmd = on_redis.cmd_of("x")
     run.kill()
     run.wait()
     assert on_redis.look("x").admitted
     assert on_redis.run("run", "x", "--", "true").code == 0
-    assert is_running(cmd)  # nobody is left to stop it: this is what HOLDFAST_TOKEN is for
+    eventually(lambda: not is_running(cmd))

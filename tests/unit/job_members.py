@@ -137,7 +137,7 @@ def time_out_when(monkeypatch: pytest.MonkeyPatch, condition: Callable[[list[byt
     class Timer(threading.Timer):
         def run(self) -> None:
             while not self.finished.wait(0.01):
-                if condition(self.function.__self__._process.args):  # type: ignore[attr-defined]
+                if condition(self.function.__self__._child.process.args):  # type: ignore[attr-defined]
                     self.function()
                     return
 

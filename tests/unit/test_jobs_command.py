@@ -11,7 +11,6 @@ import pytest
 from job_members import time_out_when, until
 
 from holdfast.errors import Misuse
-from holdfast.jobs import running_command
 from holdfast.jobs.collecting import OUT_BYTES
 from holdfast.jobs.command import JobCommand
 from holdfast.jobs.items import ARGUMENT_BYTES
@@ -185,7 +184,7 @@ def test_one_that_ended_before_it_was_stopped_has_succeeded(tmp_path: Path) -> N
     running, outcomes = RunningCommand(JobCommand(("sh", "-c", code, "{}"), collect=True)), list[CommandOutcome]()
     thread = threading.Thread(target=lambda: outcomes.append(running.run([b"x"], {})))
     thread.start()
-    until(lambda: running._process is not None and _is_zombie(running._process.pid))
+    until(lambda: running._child is not None and _is_zombie(running._child.pid))
     running.stop()
     flag.touch()
     thread.join(30)
@@ -236,22 +235,14 @@ def test_what_ignores_sigterm_is_killed_after_its_time_whoever_of_the_group_it_i
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, collect: bool
 ) -> None:
     monkeypatch.setattr("holdfast.jobs.running_command.GRACE_S", 0.5)
-    pids, sent = tmp_path / "pids", list[int]()
+    pids = tmp_path / "pids"
     time_out_when(monkeypatch, lambda _: pids.exists() and len(pids.read_text().split()) == 2)
-
-    def noting(process: subprocess.Popen[bytes], signum: int) -> bool:
-        sent.append(signum)
-        return send(process, signum)
-
-    send = running_command._send_signal
-    monkeypatch.setattr(running_command, "_send_signal", noting)
     stubborn = f"(trap '' TERM; echo started >> {pids}; sleep 100; sleep 100) & echo $! >> {pids}; wait"
     outcome = RunningCommand(JobCommand(("sh", "-c", stubborn, "{}"), collect=collect, timeout_s=0.5)).run([b"x"], {})
     assert outcome.code == 124
-    assert sent[-1] == signal.SIGKILL  # before the next try begins, and though it kept a pipe open
     child, started = sorted(pids.read_text().split())
     assert started == "started"
-    until(lambda: not _lives(int(child)))
+    assert not _lives(int(child))  # before the next try begins, and though it kept a pipe open
 
 
 def test_one_that_was_stopped_while_it_was_being_ended_is_not_a_failure(

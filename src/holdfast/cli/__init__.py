@@ -15,8 +15,12 @@ def main() -> None:
     _prepare_signals()
     try:
         _load()()
-    except KeyboardInterrupt:
-        # Ctrl-C gets here only while modules are being imported. After that, each subcommand handles it itself.
+    except (KeyboardInterrupt, SystemExit) as end:
+        if isinstance(end, SystemExit) and end.code != 130:
+            raise
+        from ..processes.signals import pass_on_ctrl_c
+
+        pass_on_ctrl_c()
         sys.exit(130)
 
 

@@ -29,6 +29,7 @@ from ..jobs.results import completions, dead_letters
 from ..numbers import count
 from ..processes.cpus import usable_cpus
 from ..processes.signals import ENDING, handling
+from ..processes.supervisor import SUPERVISOR
 from ..sync import Client
 from .each_output import (
     job_exit_code,
@@ -296,7 +297,10 @@ def command(
         with progress() as (show, aside):
             printer = choose_printer(workers, run.collect, keep_order, ungroup, aside)
             member = JobMember(records, run, settings, items, tell=say, show=show, printer=printer)
-            with handling(ENDING, lambda signum, frame: member.interrupt(signum)):
+            with (
+                SUPERVISOR.in_charge(client, is_single=False),
+                handling(ENDING, lambda signum, frame: member.interrupt(signum)),
+            ):
                 summary = member.run()
         if as_json:
             click.echo(json.dumps(dataclasses.asdict(summary)))

@@ -27,9 +27,9 @@ Run CMD while holding the lock NAME. However many machines start this, CMD runs 
 CMD gets its fencing token in HOLDFAST_TOKEN and the name of the lock in HOLDFAST_NAME. Signals are forwarded to CMD.
 The lock is released when CMD itself has ended, although processes that it started in the background may still run.
 
-The lease is lost if the engine cannot be reached for longer than --ttl, or if it is taken away by `holdfast evict`. CMD
-then gets SIGTERM, and SIGKILL after --grace. Without a terminal, so do all processes that CMD started. If this process
-is killed, Linux sends SIGTERM to CMD. The embedded engine keeps the lock until CMD has ended or the lease has expired.
+If the lease cannot be renewed, CMD and all that it started get SIGTERM while up to a third of --ttl is left, and
+SIGKILL after --grace or before the lease ends. They are also stopped after `holdfast evict`, and on Linux if this
+process is killed.
 
 \b
 Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease lost; 126 CMD cannot be executed;

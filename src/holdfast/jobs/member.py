@@ -96,7 +96,6 @@ class JobMember:
             for command in list(self._partitions.commands):
                 threading.Thread(target=command.kill, daemon=True).start()
         self._signal = self._signal or signum
-        self._partitions.hurry()
         self._wake.put(None)
 
     def run(self) -> JobSummary:

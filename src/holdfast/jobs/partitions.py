@@ -204,7 +204,7 @@ class OwnedPartitions:
             self._changed.notify_all()
 
     def hurry(self) -> None:
-        """Let hand-overs stop waiting for running commands. A signal handler may call this."""
+        """Let hand-overs stop waiting for tasks. Call it only when no command runs any more."""
         self._hurries = True
 
     def stop_commands(self, part: OwnedPartition | None = None) -> None:

@@ -1,4 +1,4 @@
-"""Runs a batch job's command as a child process. Stopping the command also stops all processes that it started."""
+"""One run of a job's command."""
 
 from __future__ import annotations
 
@@ -7,13 +7,18 @@ import errno
 import os
 import subprocess
 import threading
+import time
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
 
 from ..errors import Misuse
 from ..processes.cannot_start import CannotStart
-from ..processes.child import KILL, end_processes, send_to_group, shell_code
+from ..processes.child import Child, Limits, shell_code
 from ..processes.environment import environment_for_command
+from ..processes.process_table import PACE_S
+from ..processes.signals import SIGNALS
+from ..processes.supervisor import SUPERVISOR
+from ..sync import Lease
 from .collecting import collect
 from .command import JobCommand
 
@@ -21,40 +26,39 @@ GRACE_S = 5.0
 """How long a command may take to end after SIGTERM before it gets SIGKILL."""
 
 TIMED_OUT = 124
-"""The exit code that is reported for a command that timed out. The Unix tool timeout(1) uses the same code."""
+"""The exit code of a command that timed out, as with timeout(1)."""
 
 
 @dataclass(frozen=True)
 class CommandOutcome:
-    """The exit code and output from running a batch job's command once, for one or more input items."""
+    """How a run ended. ``outputs`` has what was collected for each item, and ``cut`` the indexes of the truncated ones.
+
+    ``stopped`` says that holdfast ended it, so that it counts for nothing. ``note`` is an error message, which a
+    success has too if its output could not be collected.
+    """
 
     code: int
-    # The command's output for each input item, if output was collected.
     outputs: tuple[str, ...] = ()
-    # The indexes of the entries in `outputs` that were truncated.
     cut: tuple[int, ...] = ()
-    # True if the batch job cancelled this subprocess before it could finish.
     stopped: bool = False
-    # An error message, such as "timed out". A successful subprocess can have one too, if its
-    # output could not be collected.
     note: str = ""
     # Whether the command line is too long for the system, which no retry changes.
     too_long: bool = False
 
 
 class RunningCommand:
-    """One execution of the user's command in a batch job, as a child process.
+    """One run of a job's command, which is stopped before ``lease`` ends.
 
     Any thread may call `stop` at any time. If that happens before `run`, the command never starts.
     """
 
-    def __init__(self, command: JobCommand) -> None:
+    def __init__(self, command: JobCommand, lease: Lease | None = None) -> None:
+        self._limits = None if lease is None else Limits(lease, GRACE_S)
         self._command = command
         self._lock = threading.Lock()
-        self._process: subprocess.Popen[bytes] | None = None
+        self._child: Child | None = None
         self._stopped = False
         self._timed_out = False
-        self._ending: threading.Thread | None = None
 
     def run(
         self,
@@ -63,8 +67,7 @@ class RunningCommand:
         stdout: int | None = None,
         stderr: int | None = None,
     ) -> CommandOutcome:
-        """Run the user's command as a child process, wait for it to end, and return the outcome. ``lines`` are the
-        batch job's input items to process.
+        """Run the command for the items ``lines``, and wait for it.
 
         ``stdout`` and ``stderr`` are file descriptors, by default those of this process. Raises `CannotStart` if no
         item could ever be run, for example because the program is missing.
@@ -73,25 +76,37 @@ class RunningCommand:
             arguments = self._command.arguments(lines)
         except Misuse as wrong:
             return CommandOutcome(126, note=str(wrong))
+        limits = self._limits
+        while limits is not None and limits.spare_s <= 0 and not self._stopped:  # It would be stopped at once.
+            if not limits.lease.is_held:
+                self.stop()
+            time.sleep(PACE_S)
         with self._lock:
             if self._stopped:
                 return CommandOutcome(0, stopped=True)
             try:
-                process = self._process = self._start(arguments, environment, stdout, stderr)
+                child = self._child = SUPERVISOR.start(
+                    arguments,
+                    {**environment_for_command(), **environment},
+                    limits,
+                    self._command.inherited_files,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.PIPE if self._command.collect else stdout,
+                    stderr=stderr,
+                )
             except OSError as error:
                 return self._not_started(arguments[0], error)
         outputs: tuple[str, ...] = ()
         cut: tuple[int, ...] = ()
         note = ""
         with self._time_limit():
-            if process.stdout is not None:
-                outputs, cut, note = collect(process.stdout, len(lines), lambda: _has_ended(process))
-            code = process.wait()
-        if process.stdout is not None:
-            process.stdout.close()
-        if self._ending is not None:
-            self._ending.join()
-        if self._stopped:
+            if (pipe := child.process.stdout) is not None:
+                with pipe:
+                    outputs, cut, note = collect(pipe, len(lines), child.has_ended)
+            code = SUPERVISOR.wait(child, GRACE_S)
+        # The signal that ends this process may have reached the command too, which can then exit with any code.
+        is_interrupted = child.gone is not None and (code != 0 or child.shares_group) and SIGNALS.asks_to_end()
+        if self._stopped or child.is_cut_off or is_interrupted:
             return CommandOutcome(code, stopped=True)
         if self._timed_out:
             return CommandOutcome(TIMED_OUT, note=f"timed out after {self._command.timeout_s:g} s")
@@ -101,7 +116,6 @@ class RunningCommand:
 
     @contextlib.contextmanager
     def _time_limit(self) -> Generator[None]:
-        """Stop the child process if the ``with`` block takes longer than the configured timeout."""
         if self._command.timeout_s is None:
             yield
             return
@@ -118,89 +132,26 @@ class RunningCommand:
             self._timed_out = self._end()
 
     def stop(self) -> None:
-        """Stop the child process and all processes that it started: SIGTERM first, then
-        SIGKILL after `GRACE_S` seconds.
-
-        If the child has already exited, its result stays unchanged.
-        """
+        """Stop the command and all that it started. If it has ended already, its outcome stays."""
         with self._lock:
-            self._stopped = self._stopped or self._process is None or self._ending is not None or self._end()
-
-    def _end(self) -> bool:
-        """Start a background thread that terminates the running command and its process group. Return False if
-        the command is not running.
-        """
-        process = self._process
-        if process is None or _has_ended(process):
-            return False
-        self._ending = self._ending or threading.Thread(target=_end_group, args=(process,), daemon=True)
-        if not self._ending.ident:
-            self._ending.start()
-        return True
+            self._stopped = self._stopped or self._child is None or self._timed_out or self._end()
 
     def kill(self) -> None:
-        """Kill the child process and all processes that it started. Do nothing if the child is not running."""
-        with self._lock:
-            if self._process is not None and not _has_ended(self._process):
-                self._stopped = True
-                _send_signal(self._process, KILL)
+        """Stop the command without a grace, or cut short the grace of a stop."""
+        self.stop()
+        if self._child is not None and self._child.gone is not None:
+            SUPERVISOR.stop(self._child, 0.0)
 
-    def _start(
-        self,
-        arguments: list[bytes],
-        environment: Mapping[str, str],
-        stdout: int | None,
-        stderr: int | None,
-    ) -> subprocess.Popen[bytes]:
-        options = {
-            "stdin": subprocess.DEVNULL,
-            "stdout": subprocess.PIPE if self._command.collect else stdout,
-            "stderr": stderr,
-            "env": {**environment_for_command(), **environment},
-        }
-        if os.name == "nt":
-            return subprocess.Popen([os.fsdecode(argument) for argument in arguments], **options)  # type: ignore[call-overload,no-any-return]
-        # The command gets its own process group, so that Ctrl-C reaches only this process, which then stops the
-        # command in an orderly way.
-        files = self._command.inherited_files
-        return subprocess.Popen(arguments, process_group=0, pass_fds=files, **options)  # type: ignore[call-overload,no-any-return]
+    def _end(self) -> bool:
+        if self._child is None or self._child.has_ended():
+            return False
+        SUPERVISOR.stop(self._child, GRACE_S)
+        return True
 
     def _not_started(self, name: bytes, error: OSError) -> CommandOutcome:
-        """Return a failed outcome for items of a batch job, because starting the program ``name`` raised ``error``.
-
-        Raises `CannotStart` instead if every item would fail: all items use the same program, and it is
-        missing or not executable.
-        """
+        """Return the failure to start the program ``name``, or raise `CannotStart` if every item would fail so."""
         trouble = CannotStart(os.fsdecode(name), error)
         depends_on_items = self._command.placeholder in self._command.argv[0]
         if not depends_on_items and isinstance(error, (FileNotFoundError, PermissionError)):
             raise trouble from error
         return CommandOutcome(trouble.code, note=str(trouble), too_long=error.errno == errno.E2BIG)
-
-
-def _has_ended(process: subprocess.Popen[bytes]) -> bool:
-    if process.returncode is not None:
-        return True
-    if not hasattr(os, "waitid"):
-        return process.poll() is not None
-    try:
-        # WNOWAIT leaves the exit code for the thread that waits for the process.
-        return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
-    except ChildProcessError:
-        return True
-
-
-def _end_group(process: subprocess.Popen[bytes]) -> None:
-    """End a command's processes with SIGTERM, and after `GRACE_S` seconds with SIGKILL."""
-    end_processes(lambda signum: _send_signal(process, signum), GRACE_S)
-
-
-def _send_signal(process: subprocess.Popen[bytes], signum: int) -> bool:
-    """Send a signal to the process group of a command. Return False if no process is left in the group."""
-    if os.name != "nt":
-        return send_to_group(process.pid, signum)
-    if signum:
-        # On Windows, `terminate` raises PermissionError if the process is already exiting.
-        with contextlib.suppress(PermissionError):
-            process.terminate()
-    return process.poll() is None

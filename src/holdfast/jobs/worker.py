@@ -150,7 +150,7 @@ class ItemRunner:
         self, part: OwnedPartition, items: Sequence[JobItem], tries: int, turn: PrintTurn | None
     ) -> CommandOutcome | None:
         """Run the command once and print its output. Return None instead if the member or the partition is closing."""
-        command = RunningCommand(self._command)
+        command = RunningCommand(self._command, part.lease)
         self._partitions.commands[command] = part
         try:
             if self._partitions.stopping or part.closing or part.lost:

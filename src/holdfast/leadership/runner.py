@@ -17,6 +17,7 @@ from ..chance import chance
 from ..clock import monotonic
 from ..core.locks.options import ttl_of
 from ..errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable, Unsupported
+from ..processes.supervisor import SUPERVISOR
 from ..sync import Client
 from .command import LeaderCommand
 from .policy import RestartPolicy
@@ -65,7 +66,7 @@ class LeaderRunner:
         self._signals = SignalHandler()
         self._state = None if state_file is None else StateFile(state_file, self._ttl_s)
         self._manager = ServiceManager(self._state)
-        self._command = LeaderCommand(client, name, command, policy, tell, self._manager, self._signals)
+        self._command = LeaderCommand(name, command, policy, tell, self._manager, self._signals)
         self._client = client
         self._name = name
         self._policy = policy
@@ -83,9 +84,13 @@ class LeaderRunner:
         cannot be reached at the start.
         """
         self._client.ping()
-        self._command.adopt_orphans()
         manager = self._manager
-        with contextlib.closing(self._command.inbox), self._signals.handled(), manager.pinged_while(self._renews):
+        with (
+            SUPERVISOR.in_charge(self._client, is_single=True),
+            contextlib.closing(self._command.inbox),
+            self._signals.handled(),
+            manager.pinged_while(self._renews),
+        ):
             try:
                 while True:
                     code = self._lead_once()
@@ -210,7 +215,7 @@ class LeaderRunner:
                 # If the command was stopped rather than ending by itself, it may exit with 0 although its work is
                 # unfinished. Return 1 instead of 0 in that case.
                 return ended.code if ended.by_itself else ended.code or 1
-            if term.why_not():
+            if ended.is_cut_off or term.why_not():
                 return None
             count = self._count_failure()
             if count > self._policy.restarts:
@@ -243,7 +248,7 @@ class LeaderRunner:
         """
         until = monotonic() + delay_s
         while not self._signals.stopping and (now := monotonic()) < until:
-            self._command.reap_ended()
+            SUPERVISOR.reap()
             if term is not None and term.why_not():
                 return
             self._signals.wait(until if term is None else min(until, now + term.look_s))

@@ -36,7 +36,6 @@ class SignalHandler:
         """Called with each SIGHUP, SIGUSR1 and SIGUSR2, if it is set."""
 
         self._interruptible = False
-        self._child_ended = False
         self._reader = self._writer = -1
 
     @contextlib.contextmanager
@@ -76,15 +75,6 @@ class SignalHandler:
         """
         return "" if self.stopped_by is None else f"received {name_of(self.stopped_by)}"
 
-    def has_child_ended(self) -> bool:
-        """Return whether a child process ended since the last call."""
-        if not self._child_ended:
-            return False
-        # Clear the flag before the caller reaps the child processes, so that a child that exits meanwhile sets
-        # it again and is not missed.
-        self._child_ended = False
-        return True
-
     def wait(self, until: float, files: Sequence[int] = ()) -> None:
         """Sleep until the monotonic time ``until``. Return early if a POSIX signal arrives, `wake` is called, or one of
         the file descriptors in ``files`` becomes readable.
@@ -111,8 +101,6 @@ class SignalHandler:
                 raise StopRequested
         elif signum in FORWARDED and self.forward is not None:
             self.forward(signum)
-        elif signum in CHILD_ENDED:
-            self._child_ended = True
 
 
 def name_of(signum: int) -> str:

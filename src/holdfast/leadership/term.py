@@ -11,6 +11,7 @@ import threading
 
 from ..core.hand_over import HandOverRequest
 from ..errors import HoldfastError
+from ..processes.child import Limits
 from ..sync import Leadership, Lease
 from .policy import RestartPolicy
 from .signals import SignalHandler
@@ -35,9 +36,7 @@ class LeadershipTerm:
 
     def __init__(self, leadership: Leadership, policy: RestartPolicy, signals: SignalHandler, ttl_s: float) -> None:
         self.look_s = min(LOOK_S, ttl_s / 10)
-        self.margin_s = min(0.5, ttl_s / 20)
-        """A safety margin: the user's program must have exited this many seconds before the leader's lease expires."""
-
+        self.limits = Limits(leadership, policy.grace_s, is_late_allowed=False)
         self.request: HandOverRequest | None = None
         """The request that this process hand over the leadership to another machine, or None if nobody has asked."""
 
@@ -75,13 +74,6 @@ class LeadershipTerm:
         before = self._leadership.predecessor
         return "" if before is None or before.resigned else before.owner
 
-    @property
-    def left_s(self) -> float:
-        """The seconds until the elected leader's lease expires, minus a safety margin. Unless the lease is renewed, the
-        leader's work must have stopped by then.
-        """
-        return self._leadership.remaining_s - self.margin_s
-
     def why_not(self) -> str:
         """Return the reason why this leader must not run the user's command now, such as "lost the lease". Return an
         empty string if the command may run.
@@ -94,7 +86,7 @@ class LeadershipTerm:
         if not left_s:
             return "lost the lease"
         if state == "UNSURE" and (
-            self._policy.on_unsure == "stop" or left_s <= self._policy.grace_s + self.margin_s + self.look_s
+            self._policy.on_unsure == "stop" or left_s <= self._policy.grace_s + self.limits.margin_s + self.look_s
         ):
             return "unsure of the lease"
         return ""

@@ -1,85 +1,174 @@
-"""The processes of this machine, as Linux lists them in /proc."""
+"""The processes of this machine, as Linux lists them in /proc, and those among them that belong to a command.
+
+The guard runs this file without the rest of holdfast, so it imports only the standard library.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import os
+import signal
 import sys
-from collections.abc import Iterator
-from pathlib import Path
+import time
+from collections.abc import Collection
 from typing import NamedTuple
+
+MARKS = "HOLDFAST_MARKS"
+"""The variable by which a command's processes are known after their parents have ended. Nested commands add a word."""
+
+PACE_S = 0.02
+"""The pause between two looks at processes that are being stopped."""
 
 
 class ProcessState(NamedTuple):
-    """The status of a process, as Linux reports it in /proc.
+    """A process that has not ended. ``start``, in clock ticks, tells it apart from a later one with its ``pid``."""
 
-    ``start`` is its start time, which tells it apart from any later process that reuses the same ``pid``.
-    """
-
+    start: int
     pid: int
-    state: str
-    parent: int
-    group: int
-    start: str
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the process is a zombie, whose parent has not collected its exit status yet."""
-        return self.state in ("Z", "X")
+    parent: int = 0
+    group: int = 0
+    is_stopped: bool = False
 
 
-def _read(stat: Path) -> ProcessState | None:
-    """Return a process's id, state, parent, process group and start time, or None if the process no longer exists.
-
-    ``stat`` is the path of its file /proc/PID/stat.
-    """
+def _read(pid: int | str, name: str) -> bytes:
     try:
-        state, parent, group, *others = stat.read_text(errors="replace").rpartition(")")[2].split()
+        with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
+            return file.read()
     except OSError:
+        return b""
+
+
+def look_up(pid: int) -> ProcessState | None:
+    if not (fields := _read(pid, "stat").rpartition(b")")[2].split()):
         return None
-    return ProcessState(int(stat.parent.name), state, int(parent), int(group), others[16])
+    # A process whose first thread has ended looks like a zombie while the others run.
+    if fields[0] in b"ZX" and int(fields[17]) < 2:
+        return None
+    return ProcessState(int(fields[19]), pid, int(fields[1]), int(fields[2]), fields[0] in b"Tt")
 
 
-def _processes() -> Iterator[ProcessState]:
-    """Yield all processes that this one can see, zombies included."""
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        if (found := _read(stat)) is not None:
-            yield found
+def tick() -> int:
+    """Return the start that a new process would have."""
+    return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK")) if sys.platform == "linux" else 0
 
 
-def is_group_running(group: int) -> bool:
-    """Return whether a process group has running members. Zombies are ignored on Linux, but count
-    as running on other systems.
+def has_table() -> bool:
+    """Return whether /proc is there, and belongs to this process's PID namespace."""
+    return sys.platform == "linux" and _read("self", "stat").startswith(b"%d " % os.getpid())
+
+
+class ProcessTable:
+    """The processes that were started at the tick ``since`` or later, parents first, and their marks."""
+
+    def __init__(self, since: int = 0) -> None:
+        found = (look_up(int(name)) for name in os.listdir("/proc") if name.isdigit())
+        self.processes = sorted(one for one in found if one is not None and one.start >= since)
+        self._marks: dict[int, list[bytes]] = {}
+
+    def marks(self, pid: int) -> list[bytes]:
+        if pid not in self._marks:
+            value = (b"\0" + _read(pid, "environ")).partition(f"\0{MARKS}=".encode())[2]
+            self._marks[pid] = value.partition(b"\0")[0].split()
+        return self._marks[pid]
+
+
+class Family:
+    """The processes of one command: ``pid``, those with its ``mark``, and their children and process groups.
+
+    From the tick ``adopted_since`` on, so are this process's children, unless they are ``spared`` or another command's.
     """
-    return sys.platform != "linux" or any(one.group == group and not one.has_ended for one in _processes())
+
+    def __init__(self, mark: str, pid: int, adopted_since: int | None = None, spared: Collection[int] = ()) -> None:
+        self._mark = mark.encode()
+        self._pid = pid
+        self._adopted_since = adopted_since
+        self._spared = spared
+        # The start of each known process, also of an ended one while its group lasts.
+        self._known: dict[int, int | None] = {pid: None} if pid else {}
+        self._terminated: set[int] | None = None
+        self._was_empty = False
+
+    def find(self, table: ProcessTable | None) -> list[ProcessState]:
+        """Return the members. Without a table, the command's group (a negative id) or the command stands for them."""
+        if table is None:
+            return [ProcessState(0, pid) for pid in (-self._pid, self._pid) if pid and send(pid, 0)][:1]
+        known, found = self._known, list[ProcessState]()
+        for one in table.processes:
+            if known.get(one.pid) not in (None, one.start):
+                del known[one.pid]
+            is_related = one.pid in known or one.parent in known or one.group in known
+            if one.pid not in self._spared and (is_related or self._is_marked(one, table.marks(one.pid))):
+                known[one.pid] = one.start
+                found.append(one)
+        self._known = {pid: known[pid] for one in found for pid in (one.pid, one.group) if pid in known}
+        return found
+
+    def _is_marked(self, one: ProcessState, marks: list[bytes]) -> bool:
+        if self._mark in marks:
+            return True
+        is_adopted = one.parent == os.getpid() and self._adopted_since is not None and one.start >= self._adopted_since
+        return is_adopted and not any(mark.startswith(self._mark.partition(b".")[0]) for mark in marks)
+
+    def end(self, table: ProcessTable | None, *, kills: bool) -> bool:
+        """Send SIGKILL to the members, or SIGTERM once to each. Call this again until it returns True: none is left."""
+        members = self.find(table)
+        pids = {one.pid for one in members}
+        is_first, self._terminated = self._terminated is None, self._terminated or set()
+        # A signal to the group also reaches what was forked since the table was read.
+        group = self._pid if is_first and any(one.group == self._pid for one in members) else 0
+        if group:
+            send(-group, signal.SIGKILL if kills else signal.SIGTERM)
+        for one in members:
+            if kills:
+                send(one.pid, signal.SIGKILL)
+            # What a member starts after its SIGTERM is its way of cleaning up.
+            elif one.pid not in self._terminated and (is_first or one.parent not in pids):
+                self._terminated.add(one.pid)
+                if not group or one.group != group:
+                    send(one.pid, signal.SIGTERM)
+                if one.is_stopped:
+                    send(one.pid, signal.SIGCONT)
+        # One table can miss a process whose parent forked and ended while it was read.
+        was_empty, self._was_empty = self._was_empty, not members
+        return was_empty and not members
 
 
-def children() -> set[int]:
-    """Return the ids of this process's children, zombies included. Linux only."""
-    ours = os.getpid()
-    return {one.pid for one in _processes() if one.parent == ours}
+def send(pid: int, signum: int) -> bool:
+    """Send a signal to a process, or to the group ``-pid``. Return whether it exists, even as another user's."""
+    try:
+        with contextlib.suppress(PermissionError):
+            os.kill(pid, signum)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+def guard(notes: int, since: int) -> None:
+    """End the commands of a holdfast that has died. ``notes`` is the descriptor of the file that `Guard` wrote."""
+    began, left = time.monotonic(), dict[Family, float]()
+    for line in os.pread(notes, os.fstat(notes).st_size, 0).replace(b"\0", b"").decode().splitlines():
+        mark, pid, grace_s, deadline = line.split()
+        left[Family(mark, int(pid))] = min(began + float(grace_s), float(deadline))
+    while left:
+        table, now = ProcessTable(since), time.monotonic()
+        left = {family: kill_at for family, kill_at in left.items() if not family.end(table, kills=now >= kill_at)}
+        time.sleep(PACE_S)
 
 
 def ancestors() -> list[int]:
     """Return the process ids of this process's parent, of the parent's parent, and so on. Linux only."""
-    parents = {one.pid: one.parent for one in _processes()}
-    found: list[int] = []
-    pid = parents.get(os.getpid(), 0)
-    while pid:
+    found, pid = list[int](), os.getpid()
+    while (one := look_up(pid)) and (pid := one.parent):
         found.append(pid)
-        pid = parents.get(pid, 0)
     return found
 
 
 def process_start(pid: int) -> str | None:
-    """Return the start time of the process ``pid`` as a string, which tells it apart from later processes that reuse
-    the id. Return an empty string if no such process runs.
-
-    Return None on systems other than Linux, which do not provide this information.
-    """
+    """Return the start time of the process ``pid``: "" if none runs, None on systems other than Linux."""
     if not os.path.exists("/proc/self/stat"):
         return None
-    found = _read(Path(f"/proc/{pid}/stat"))
-    return "" if found is None or found.has_ended else found.start
+    found = look_up(pid)
+    return "" if found is None else str(found.start)
 
 
 def process_space() -> int | None:

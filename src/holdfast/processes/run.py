@@ -1,6 +1,4 @@
-"""Runs a command while holding a distributed lock. It is like ``flock``, but the lock works
-across machines. POSIX only.
-"""
+"""Runs a command while holding a lock, like ``flock`` across machines. POSIX only."""
 
 from __future__ import annotations
 
@@ -13,24 +11,20 @@ from types import TracebackType
 from typing import Self
 
 from ..clock import monotonic
-from ..errors import Misuse, Unsupported
+from ..errors import HoldfastError, LeaseLost, Misuse, Unsupported
 from ..sync import Client
-from .child import ChildProcess, shell_code, terminal_group
-from .environment import environment_for_command
+from .cannot_start import CannotStart
+from .child import Child, Limits, shell_code
+from .environment import environment_for_command, inherited_files
 from .run_lock import RunLock
-from .signals import handling, signals_named
+from .signals import handling, signals_named, terminal_group
+from .supervisor import SUPERVISOR
 
 FORWARDED = signals_named("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
-ASKING_TO_END = signals_named("SIGTERM", "SIGINT", "SIGQUIT")
 FROM_TERMINAL = signals_named("SIGINT", "SIGQUIT")
 
 INSIST_S = 1.0
-"""How many seconds ``holdfast run`` gets for a clean exit when a signal such as Ctrl-C
-interrupts its wait for the lock.
-
-Further signals are ignored during that time, so that the process can leave the lock's queue. That normally takes
-milliseconds. Afterwards, another signal ends the process at once.
-"""
+"""How long after a signal that ends the wait further ones are ignored, so that the claim can leave the queue."""
 
 
 def run(
@@ -46,17 +40,8 @@ def run(
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
-    Up to ``holders`` commands may hold the lock at once; None means no limit. The command gets the fencing
-    token in the environment variable HOLDFAST_TOKEN. ``tell`` is called with a message if the command has to
-    wait, or leaves processes behind.
-
-    If the lock is lost, the command gets SIGTERM, and SIGKILL ``grace_s`` seconds later.
-
-    A signal that arrives while waiting for the lock ends this process, with code 128 + the signal's number. Later
-    signals are forwarded to the command.
-
-    After a lost lock or a terminating signal, the command's descendants are stopped too, before the lock is released.
-    In a terminal, however, they are always left alone.
+    ``holders`` and ``tell`` are as for `RunLock`. A signal during the wait ends this process with 128 + its number;
+    later ones are forwarded to the command.
 
     Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """
@@ -67,18 +52,22 @@ def run(
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
     client.ping()
     # Catch POSIX signals only from here on. Before this point no lock is held, so a signal may simply kill the process.
-    with _Signals() as signals:
+    with SUPERVISOR.in_charge(client, is_single=True), _Signals() as signals:
         lease, token = lock.acquire(timeout_s)
         with lease:  # the end of this block raises LeaseLost if the lease was lost
             signals.queue_for_child()
             environment = {**environment_for_command(), "HOLDFAST_TOKEN": str(token), "HOLDFAST_NAME": name}
-            child = ChildProcess(command, environment, client)
-            lease.on_lost(lambda: child.end(grace_s))
+            try:
+                child = SUPERVISOR.start(command, environment, Limits(lease, grace_s), inherited_files())
+            except OSError as error:
+                raise CannotStart(command[0], error) from error
             signals.forward_to(child)
-            code = child.wait()
-            if not lease.is_held or signals.asked_to_end:
-                child.end(grace_s)  # stop any processes that the command has left running
-            elif child.left_behind():
+            code = SUPERVISOR.wait(child, grace_s)
+            if child.is_cut_off and lease.is_held:
+                with contextlib.suppress(HoldfastError):
+                    lease.release()
+                raise LeaseLost(f"the command was stopped, because lock:{name} could not be renewed in time")
+            if child.gone is None and SUPERVISOR.has_left_processes(child):
                 tell(
                     "the command has ended and its lock is being released, but processes that it started are "
                     "still running"
@@ -87,52 +76,32 @@ def run(
 
 
 class _Signals:
-    """The POSIX signal handlers of a process that acquires a lock and then runs a command under it.
-
-    While the process is waiting for the lock, a signal terminates it. After that, signals are forwarded to the
-    command. Signals that were already ignored at startup, as under nohup or a shell's ``&``, stay ignored by both
-    the process and the command.
-    """
+    """The signal handlers of `run`: a signal ends the wait for the lock, or is forwarded to the command."""
 
     def __init__(self) -> None:
-        self.asked_to_end = False
-        """Whether this process has forwarded SIGTERM, SIGINT or SIGQUIT to the command that it runs."""
-
-        self._child: ChildProcess | None = None
+        self._child: Child | None = None
         # OS signals received while the child process was starting, to forward later.
         self._pending: list[int] | None = None
         self._ended_by: int | None = None
-        # The first signal starts a clean exit, and sets this deadline on the monotonic clock. Another signal after the
-        # deadline ends the process at once, without cleaning up.
         self._force_exit_at = math.inf
         self._handling = contextlib.ExitStack()
 
     def queue_for_child(self) -> None:
-        """Start queueing incoming POSIX signals, so that they can be forwarded to a subprocess that is about to start.
-
-        Exit the program if a signal such as SIGTERM has already arrived.
-        """
+        """Keep signals for the command that is about to start, or exit if one has arrived already."""
         self._pending = []
         if self._ended_by is not None:
-            # A signal arrived earlier, and its handler tried to exit. Python ignores the handler's SystemExit if it is
-            # raised inside a finalizer, so exit here instead.
+            # Python ignores the SystemExit of a handler that ran inside a finalizer.
             sys.exit(128 + self._ended_by)
 
-    def forward_to(self, child: ChildProcess) -> None:
+    def forward_to(self, child: Child) -> None:
         self._child = child
         for signum in self._pending or ():
-            self._forward(signum, child)
-
-    def _forward(self, signum: int, child: ChildProcess) -> None:
-        self.asked_to_end = self.asked_to_end or signum in ASKING_TO_END
-        child.send(signum)
+            child.send(signum)
 
     def _handle(self, signum: int, frame: object) -> None:
         if self._child is not None:
-            # Do not forward a signal that comes from the terminal, such as Ctrl-C, while this process is in the
-            # foreground process group: the command is in that group too, and has already received it.
-            if signum not in FROM_TERMINAL or terminal_group() != os.getpgrp():
-                self._forward(signum, self._child)
+            if signum not in FROM_TERMINAL or not _is_in_foreground(self._child):  # else it has got the signal too
+                self._child.send(signum)
         elif self._pending is not None:
             self._pending.append(signum)
         elif monotonic() >= self._force_exit_at:
@@ -150,3 +119,11 @@ class _Signals:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._handling.close()
+
+
+def _is_in_foreground(child: Child) -> bool:
+    """Return whether the terminal's signals reach the command. One such as ``timeout`` leaves this process's group."""
+    try:
+        return terminal_group() == os.getpgrp() == os.getpgid(child.pid)
+    except ProcessLookupError:
+        return False

@@ -1,21 +1,24 @@
-"""Handling signals to this process in a ``with`` block."""
+"""Signals to this process, and the terminal that sends some of them."""
 
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
+import sys
 import threading
 from collections.abc import Callable, Generator, Iterable
 
 
 def signals_named(*names: str) -> tuple[signal.Signals, ...]:
-    """Look up OS signals by name, as in ``signals_named("SIGTERM", "SIGHUP")``. Signals that this system
-    does not have are left out.
-    """
+    """Return those of the named signals that this system has."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
 ENDING = signals_named("SIGINT", "SIGTERM", "SIGHUP")
+ASKING_TO_END = (*ENDING, *signals_named("SIGQUIT"))
+SUSPENDING = signals_named("SIGTSTP", "SIGTTIN", "SIGTTOU")
+CONTINUING = signals_named("SIGCONT")
 
 
 @contextlib.contextmanager
@@ -33,3 +36,88 @@ def handling(signums: Iterable[int], handle: Callable[[int, object], None]) -> G
     finally:
         for signum, former in before.items():
             signal.signal(signum, former)  # type: ignore[arg-type]
+
+
+@contextlib.contextmanager
+def blocked(signums: Iterable[int]) -> Generator[None]:
+    """Block signals for this thread, and for the processes that it starts in this block."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signums)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+class SignalLog:
+    """The handled signals that have arrived.
+
+    Python calls handlers later, out of order, and in the main thread only. By then another thread could have taken the
+    death of a command by Ctrl-C for a failure.
+    """
+
+    def __init__(self) -> None:
+        self.heard: set[int] = set()
+        self.was_kept = False
+        self._last_of_job_control = 0
+        self._reader: int | None = None
+        self._lock = threading.RLock()
+
+    @contextlib.contextmanager
+    def kept(self) -> Generator[None]:
+        if os.name == "nt" or threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        ends = os.pipe()
+        for end in ends:
+            os.set_blocking(end, False)
+        self.heard, self.was_kept = set(), True
+        self._reader, before = ends[0], signal.set_wakeup_fd(ends[1], warn_on_full_buffer=False)
+        try:
+            with handling(CONTINUING, lambda signum, frame: None):
+                yield
+        finally:
+            signal.set_wakeup_fd(before)
+            with self._lock:
+                self.read()
+                self._reader = None
+            for end in ends:
+                os.close(end)
+
+    def read(self) -> None:
+        with self._lock, contextlib.suppress(BlockingIOError):
+            for signum in b"" if self._reader is None else os.read(self._reader, 1 << 16):
+                self.heard.add(signum)
+                if signum in SUSPENDING + CONTINUING:
+                    self._last_of_job_control = signum
+
+    def asks_to_end(self) -> bool:
+        if self._reader is None:
+            return False
+        with blocked(ASKING_TO_END):  # Unblocking delivers what is pending, even if the main thread has no processor.
+            pass
+        self.read()
+        return not self.heard.isdisjoint(ASKING_TO_END)
+
+    def asks_to_suspend(self) -> bool:
+        self.read()
+        return self._last_of_job_control in SUSPENDING
+
+
+SIGNALS = SignalLog()
+
+
+def terminal_group() -> int | None:
+    """Return the process group in the foreground of the terminal, or None without a terminal."""
+    try:
+        with open(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY), "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno())
+    except (OSError, AttributeError):  # Windows has none of this
+        return None
+
+
+def pass_on_ctrl_c() -> None:
+    """At a terminal, die of SIGINT after Python's clean-up. A calling script would go on after a mere exit code."""
+    is_code_of_command = SIGNALS.was_kept and signal.SIGINT not in SIGNALS.heard
+    if terminal_group() is not None and not is_code_of_command:
+        sys.excepthook = lambda kind, error, trace: None
+        raise KeyboardInterrupt

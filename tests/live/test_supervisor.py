@@ -1,0 +1,167 @@
+"""The commands of `run`, `lead` and `each` end before their locks do, and obey a terminal's job control."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from commands import PROGRAM, Commands, is_running
+
+from holdfast.lab.servers import eventually
+
+pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists its processes")]
+
+STEP = "echo $$ > $1.pid; while [ -e gate ]; do sleep 0.05; done\n"
+SCRIPT = """\
+(setsid sh step orphan &)
+env -i sh step bare &
+timeout 600 sh step timed &
+sh step plain
+true
+"""
+"""Each step is hard to find in another way."""
+STEPS = ("orphan", "bare", "timed", "plain")
+
+VERBS = {
+    "run": ("run", "x", "--ttl", "600", "--"),
+    "lead": ("lead", "x", "--ttl", "600", "--once", "--"),
+    "each": ("each", "x", "--ttl", "600", "--input", "items", "-j1", "--retry", "0", "--keep-going", "--"),
+}
+
+
+class Desk(Commands):
+    """Also has an interactive bash on a terminal."""
+
+    def __init__(self, folder: Path, url: str) -> None:
+        super().__init__(folder, url)
+        for name, text in {"step": STEP, "script": SCRIPT, "items": "item\n"}.items():
+            (folder / name).write_text(text)
+        self.terminal: int | None = None
+        self._screen = b""
+
+    def pid(self, step: str) -> int:
+        file = self.folder / f"{step}.pid"
+        eventually(lambda: file.exists() and file.read_text().endswith("\n"), what=f"{step} did not start")
+        return int(file.read_text())
+
+    def log_in(self) -> None:
+        import fcntl
+        import termios
+
+        self.terminal, theirs = os.openpty()
+
+        def take_terminal() -> None:
+            fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+            for signum in (signal.SIGINT, signal.SIGHUP, signal.SIGTSTP, signal.SIGTTIN):  # a runner may ignore them
+                signal.signal(signum, signal.SIG_DFL)
+
+        shell = subprocess.Popen(
+            ["bash", "--norc", "--noediting", "+o", "history", "-ib"],
+            stdin=theirs, stdout=theirs, stderr=theirs, cwd=self.folder, env={**self.environment, "LC_ALL": "C"},
+            start_new_session=True, preexec_fn=take_terminal,  # noqa: PLW1509
+        )  # fmt: skip
+        self.started.append(shell)
+        os.close(theirs)
+
+    def type(self, keys: str) -> None:
+        assert self.terminal is not None
+        os.write(self.terminal, keys.encode())
+
+    def see(self, text: str) -> None:
+        assert self.terminal is not None
+        while text.encode() not in self._screen:
+            assert select.select([self.terminal], [], [], 60)[0], f"no {text!r} in {self._screen!r}"
+            self._screen += os.read(self.terminal, 4096)
+        self._screen = self._screen.partition(text.encode())[2]
+
+    def hang_up(self) -> None:
+        if self.terminal is not None:
+            os.close(self.terminal)
+            self.terminal = None
+
+
+@pytest.fixture
+def desk(sqlite_url: str, tmp_path: Path) -> Iterator[Desk]:
+    with contextlib.closing(Desk(tmp_path, sqlite_url)) as desk:
+        yield desk
+        desk.hang_up()
+
+
+def line(verb: str, *cmd: str) -> str:
+    return shlex.join([*PROGRAM, *VERBS[verb], *cmd, "{}"])
+
+
+def is_stopped(pid: int) -> bool:
+    """A shell is in the state D while the child of its vfork is stopped."""
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] in "TD"
+
+
+@pytest.mark.parametrize(("verb", "how"), [("run", signal.SIGHUP), ("each", signal.SIGTERM)])
+def test_no_step_is_left_when_a_signal_has_ended_holdfast(desk: Desk, verb: str, how: signal.Signals) -> None:
+    process = desk.start(*VERBS[verb], "sh", "script", "{}")
+    steps = [desk.pid(step) for step in STEPS]
+    process.send_signal(how)
+    assert process.wait(60) == 128 + how
+    assert not any(map(is_running, steps))
+
+
+@pytest.mark.parametrize("verb", VERBS)
+def test_no_step_outlives_a_kill_of_the_whole_group(desk: Desk, verb: str) -> None:
+    process = desk.start(*VERBS[verb], "sh", "script", "{}")
+    steps = [desk.pid(step) for step in STEPS]
+    os.killpg(process.pid, signal.SIGKILL)
+    eventually(lambda: not any(map(is_running, steps)))
+
+
+def test_what_an_item_left_on_purpose_survives_a_kill_of_each(desk: Desk) -> None:
+    (desk.folder / "items").write_text("a\nb\n")
+    code = "if mkdir first; then sh step left & else sh step plain; fi"
+    process = desk.start(*VERBS["each"], "sh", "-c", code, "{}")
+    left, plain = desk.pid("left"), desk.pid("plain")
+    process.kill()
+    eventually(lambda: not is_running(plain))
+    assert is_running(left)
+
+
+@pytest.mark.parametrize("verb", VERBS)
+def test_ctrl_z_suspends_every_step_and_ctrl_c_ends_them_and_the_calling_script(desk: Desk, verb: str) -> None:
+    (desk.folder / "caller").write_text(f"{line(verb, 'sh', 'script')}\ntouch went-on\n")
+    desk.log_in()
+    desk.type("bash caller\n")
+    steps = [desk.pid(step) for step in STEPS]
+    desk.type("\x1a")
+    desk.see("Stopped")
+    eventually(lambda: all(map(is_stopped, steps)))
+    desk.type("fg; echo code=$?\n")
+    eventually(lambda: not any(map(is_stopped, steps)))
+    desk.type("\x03")
+    eventually(lambda: not any(map(is_running, steps)))
+    desk.type("echo back=$((1+1))\n")
+    desk.see("back=2")
+    assert not (desk.folder / "went-on").exists()
+    if verb == "each":
+        assert desk.run("each", "x", "--dead").out == ""
+
+
+def test_an_item_that_asks_in_the_background_gets_its_answer_after_fg(desk: Desk) -> None:
+    desk.log_in()
+    desk.type(line("each", "sh", "-c", "read answer < /dev/tty; echo got $answer") + " &\n")
+    desk.see("Stopped")
+    desk.type("fg\nyes\n")
+    desk.see("got yes")
+
+
+def test_a_hang_up_ends_every_step(desk: Desk) -> None:
+    desk.log_in()
+    desk.type(line("run", "sh", "script") + "\n")
+    steps = [desk.pid(step) for step in STEPS]
+    desk.hang_up()
+    eventually(lambda: not any(map(is_running, steps)))

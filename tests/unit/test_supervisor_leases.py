@@ -1,0 +1,55 @@
+"""The supervisor stops a command while its lease still lasts."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from holdfast.lab.servers import eventually
+from holdfast.processes.child import Child, Limits
+from holdfast.processes.supervisor import Supervisor
+
+pytestmark = pytest.mark.skipif(os.name == "nt", reason="it needs POSIX signals")
+
+
+def lease_of(ttl_s: float) -> Any:
+    """A lease whose time stands still."""
+    claim_state = SimpleNamespace(claim=SimpleNamespace(ttl_s=ttl_s))
+    return SimpleNamespace(remaining_s=ttl_s, is_held=True, _claim_state=claim_state)
+
+
+@pytest.fixture(params=["with /proc", "as on macOS"])
+def supervisor(request: pytest.FixtureRequest) -> Iterator[Supervisor]:
+    supervisor = Supervisor()
+    supervisor._has_table &= request.param == "with /proc"
+    yield supervisor
+    for child in list(supervisor._children):
+        supervisor.stop(child, 0)
+        supervisor.wait(child, 0)
+
+
+def test_sigterm_comes_when_a_third_of_the_lease_is_left_and_sigkill_before_its_end(
+    supervisor: Supervisor, tmp_path: Path
+) -> None:
+    lease = lease_of(900)
+    deaf = f"cd {tmp_path}; trap ': > heard' TERM; : > ready; while :; do sleep 0.02; done"
+    child = supervisor.start(["sh", "-c", deaf], os.environ, Limits(lease, 600), ())
+    eventually((tmp_path / "ready").exists)
+    lease.remaining_s = 299
+    eventually((tmp_path / "heard").exists)
+    assert (child.is_cut_off, child.has_ended()) == (True, False)
+    lease.remaining_s = 0.4
+    assert supervisor.wait(child, 600) == -signal.SIGKILL
+
+
+@pytest.mark.parametrize(("grace_s", "left_s"), [(10, 6.5), (1, 2.5)])
+def test_a_lease_that_has_missed_a_renewal_stops_nothing_yet(grace_s: float, left_s: float) -> None:
+    lease = lease_of(15)
+    lease.remaining_s = left_s
+    assert Child("mark", Limits(lease, grace_s), shares_group=False).follow_lease() == pytest.approx(0.5)
