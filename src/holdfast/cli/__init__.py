@@ -25,16 +25,11 @@ def main() -> None:
 
 
 def _prepare_signals() -> None:
-    """Make sure that this process gets the exit codes of its children, and that SIGTERM ends it
-    even as PID 1 in a container.
-    """
     if hasattr(signal, "SIGCHLD"):
-        # This process may have inherited an ignored SIGCHLD from its parent. It would then never get the exit codes of
-        # its children, and all commands would seem to succeed.
+        # With an inherited SIG_IGN, no exit codes would arrive, and all commands would seem to succeed.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     if os.getpid() == 1:
-        # As PID 1 in a container, this process would ignore SIGTERM unless it had a handler. Subcommands that hold
-        # locks or run child processes install their own handler later.
+        # Process 1 ignores SIGTERM unless it has a handler.
         signal.signal(signal.SIGTERM, lambda signum, frame: os._exit(128 + signum))
 
 

@@ -1,4 +1,4 @@
-"""The subcommand ``holdfast run``, which acquires a lock, runs the user's command, and then releases the lock."""
+"""The verb ``holdfast run``."""
 
 from __future__ import annotations
 
@@ -38,11 +38,7 @@ Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease
 
 
 class HoldersType(ParamType[int]):
-    """The click parameter type of ``holdfast run -n``, the number of processes that may hold the lock at once.
-
-    Users of flock(1) may type ``-n`` to mean "do not wait". The error message tells them to
-    use ``--timeout 0`` for that.
-    """
+    """The type of ``-n``. Its error has a hint for those who mean flock's ``-n``."""
 
     name = "integer"
 
@@ -59,9 +55,7 @@ class HoldersType(ParamType[int]):
 
 
 class RunVerb(Verb):
-    """The click command ``holdfast run``. If a user passes flock's option ``-c``, the error message
-    explains what to write instead.
-    """
+    """A verb whose error has a hint for those who give flock's ``-c``."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:

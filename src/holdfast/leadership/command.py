@@ -76,11 +76,11 @@ class LeaderCommand:
 
 
 class _LeaderProcess:
-    """One execution of the command that `holdfast lead` runs while it is the leader. The main thread supervises it."""
+    """One run of the command, which the main thread follows."""
 
     def __init__(self, command: LeaderCommand, child: Child, term: LeadershipTerm) -> None:
         policy = command.policy
-        self.ending = ""  # Why the child process exited or is being stopped, such as a lost lease. Empty until then.
+        self.ending = ""  # why the command has ended or is being stopped
         self.told_to_end = False
         self._command = command
         self._child = child
@@ -148,8 +148,7 @@ class _LeaderProcess:
                 command.manager.tell(status=f"leading, token {self._term.token}, CMD pid {self._child.pid}: {value}")
 
     def _on_ready(self) -> None:
-        # A command sends READY=1 again whenever it has finished a reload. So forward the message to the service manager
-        # (systemd) every time, not only the first time.
+        # A command sends READY=1 again after each reload, and systemd has to hear each one.
         self._command.manager.tell("READY=1", serves=True)
         if self._ready:
             return

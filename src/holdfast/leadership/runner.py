@@ -27,21 +27,16 @@ from .state_file import StateFile
 from .term import LeadershipTerm
 
 FIRST_DELAY_S, LONGEST_DELAY_S = 0.2, 30.0
-"""The shortest and the longest delay, in seconds, before a failed program is restarted. Random
-jitter is applied afterwards.
-"""
+"""The bounds of the delay before a restart, without its jitter."""
 
 DOUBLINGS = 10
-"""The maximum number of times that the delay between restarts is doubled. This limit only avoids computing huge
-numbers. The delay itself stops growing earlier, at `LONGEST_DELAY_S`.
-"""
+"""A bound that only keeps the power of two small."""
 
 
 class LeaderRunner:
-    """A supervisor that runs a command whenever this process is the leader of the election ``name``.
+    """Runs a command whenever this process leads the election ``name``. ``tell`` gets a line about each event.
 
-    ``tell`` is called with a one-line message for the user about each event. The constructor raises `Misuse` for
-    invalid options, and `Unsupported` for options that the engine does not support.
+    Raises `Misuse` for invalid options, and `Unsupported` for those that the engine lacks.
     """
 
     def __init__(
@@ -59,8 +54,7 @@ class LeaderRunner:
             raise Unsupported(
                 "holdfast lead needs a system with POSIX signals, to stop the command if the leader's lease is lost"
             )
-        # Stay the elected leader until the lease really expires, even if a renewal fails. This class watches the expiry
-        # time itself, and stops the user's command before then.
+        # The command is stopped before the deadline, and the lead must last until it has ended.
         self._election = client.election(name, ttl_s, on_unsure="keep_until_deadline")
         self._ttl_s = ttl_of(client.capabilities, ttl_s)
         self._signals = SignalHandler()
@@ -74,14 +68,10 @@ class LeaderRunner:
         self._failures: deque[float] = deque()
 
     def run(self) -> int:
-        """Campaign for leadership, and run the user's command whenever this process is the leader. Return an
-        exit code for this process.
+        """Campaign and run the command until a signal arrives. Return 0 after SIGTERM, and 128 + n after signal n.
 
-        Normally this method runs until a signal arrives. It returns 0 after SIGTERM, and 128 + n after another signal
-        n. With ``RestartPolicy(once=True)``, it returns the command's exit code as soon as the command ends.
-
-        Raises `CannotStart` if the command cannot be started, and `Unavailable` if the engine
-        cannot be reached at the start.
+        With ``once``, return the command's exit code. Raises `CannotStart`, or `Unavailable` if the engine cannot be
+        reached at the start.
         """
         self._client.ping()
         manager = self._manager
@@ -106,20 +96,13 @@ class LeaderRunner:
                     self._state.remove()
 
     def _renews(self) -> bool:
-        """Return whether the thread that renews this client's leases is keeping up, so that
-        no renewal is long overdue.
-        """
+        """Return whether no renewal is long overdue."""
         session = self._client.session
         due = min((claim_state.due for claim_state in list(session.claim_states.values())), default=math.inf)
         return session.runtime.now() - due < session.patience_s + 1.0
 
-    # The following methods cover one term as the leader, from the election until the leadership ends.
-
     def _lead_once(self) -> int | None:
-        """Wait until this process is elected, and run the user's command until its leadership ends.
-
-        Returns an exit code if this process must exit as well, and None otherwise.
-        """
+        """Campaign, and lead for one term. Return an exit code if this process must end too."""
         term = self._campaign()
         if term is None:
             return None
@@ -132,8 +115,7 @@ class LeaderRunner:
             if may_run:
                 code = self._keep_running(term)
         finally:
-            # If the previous leader crashed, its child processes may still be running. If we did not finish waiting for
-            # them, the next leader must wait too. It only waits after a crash, so make our exit look like one.
+            # If the hold-off after a crash was cut short, the next leader has to hold off too.
             self._give_up(term, silently=bool(term.silent) and not may_run)
         self._signals.raise_if_stopped()
         if code is None and term.request is not None:
@@ -143,9 +125,7 @@ class LeaderRunner:
         return code
 
     def _campaign(self) -> LeadershipTerm | None:
-        """Stand for election, and wait until this process is the leader. Return the object that tracks its term of
-        leadership, or None after an error.
-        """
+        """Wait until this process is the leader. Return None after an error."""
         try:
             with self._signals.interrupting():
                 ahead = self._election.leader()
@@ -161,11 +141,7 @@ class LeaderRunner:
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
     def _wait_out_crashed_leader(self, term: LeadershipTerm) -> bool:
-        """Wait `RestartPolicy.hold_off_s` seconds if the election's previous leader crashed. The processes that it
-        started may still be running, and need time to end.
-
-        Return True if this process may now start its work, or False if it should no longer be the leader.
-        """
+        """Hold off if the previous leader crashed. Return whether the command may start."""
         if self._policy.hold_off_s and term.silent:
             self._tell(
                 f"the previous leader {term.silent} did not resign, and its command may still be running: holding "
@@ -177,8 +153,6 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # With `silently`, we leave no notice of our resignation. The next leader then treats it as a crash, and
-        # waits before starting work.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -191,29 +165,18 @@ class LeaderRunner:
         self._stay_out(self._policy.sit_out_s)
 
     def _stay_out(self, duration_s: float) -> None:
-        """Stay out of the election for ``duration_s`` seconds, so that this process does not
-        become the leader in that time.
-        """
         if duration_s:
             self._tell(f"leaving the leader election for now; rejoining it in {duration_s:g} s")
             self._manager.tell(status=f"sitting out for {duration_s:g} s")
             self._pause(duration_s)
         self._signals.raise_if_stopped()
 
-    # The following methods run the user's command (CMD) while this process leads, and restart it after failures.
-
     def _keep_running(self, term: LeadershipTerm) -> int | None:
-        """Run the user's command while this process is the elected leader. Restart the command
-        after failures, up to a limit.
-
-        The result is None, except in run-once mode. In that mode, return the command's exit
-        code instead of restarting it.
-        """
+        """Run and restart the command while this process leads. Return an exit code only with ``once``."""
         while True:
             ended = self._command.run(term)
             if self._policy.once and not self._signals.stopping:
-                # If the command was stopped rather than ending by itself, it may exit with 0 although its work is
-                # unfinished. Return 1 instead of 0 in that case.
+                # A command that was stopped may exit with 0 although its work is unfinished.
                 return ended.code if ended.by_itself else ended.code or 1
             if ended.is_cut_off or term.why_not():
                 return None
@@ -233,9 +196,7 @@ class LeaderRunner:
                 return None
 
     def _count_failure(self) -> int:
-        """Record that the supervised child process has failed. Return how often it has failed in the last ``window_s``
-        seconds, a setting of the restart policy.
-        """
+        """Record a failure, and return how many there were within ``window_s``."""
         now = monotonic()
         self._failures.append(now)
         while self._failures[0] < now - self._policy.window_s:
@@ -243,9 +204,7 @@ class LeaderRunner:
         return len(self._failures)
 
     def _pause(self, delay_s: float, term: LeadershipTerm | None = None) -> None:
-        """Sleep for ``delay_s`` seconds. Return early if this process is told to stop, or if ``term``, its current
-        term as leader, has to end.
-        """
+        """Sleep, but not beyond a signal to stop or the end of ``term``."""
         until = monotonic() + delay_s
         while not self._signals.stopping and (now := monotonic()) < until:
             SUPERVISOR.reap()

@@ -1,10 +1,6 @@
-"""Implements systemd's status protocol (sd_notify) for `holdfast lead`, which sits between a service
-manager and the user's command.
+"""systemd's sd_notify protocol, which `lead` hears from its command and speaks to its service manager.
 
-`NotifySocket` receives messages from the user's command. `ServiceManager` sends messages to the service manager.
-
-A message consists of lines of the form KEY=VALUE. Programs made for systemd send it as a datagram. A shell script can
-write it to a file descriptor instead: ``echo READY=1 >&$HOLDFAST_READY_FD``.
+A message has lines of KEY=VALUE. It comes as a datagram, or through the descriptor HOLDFAST_READY_FD.
 """
 
 from __future__ import annotations
@@ -25,24 +21,16 @@ from .state_file import BEAT_S, StateFile
 
 MESSAGE_BYTES = 8192
 AT_ONCE = 64
-"""The maximum number of status messages to read in one go. Without a limit, a flood of messages from the supervised
-program could keep this process from its other work.
-"""
+"""How many messages are read in one go, so that a flood cannot keep this process from its other work."""
 
 OURS = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
-"""The environment variables that systemd sets for `holdfast lead` itself. They must not be
-passed on to the user's program.
-"""
+"""The variables that systemd sets for `lead` itself, which the command must not get."""
 
 
 class NotifySocket:
-    """A receiver of systemd-style status messages (sd_notify) that a supervised command sends
-    through a socket or a pipe.
+    """The receiver of the command's messages. The command needs ``environment`` and the descriptors ``inherits``.
 
-    The attributes ``environment`` and ``inherits`` hold the environment variables and file
-    descriptors to pass to the command.
-
-    Create this object early, so that its pipe gets a file descriptor below 10. Some shells cannot write to higher ones.
+    Create it early, so that its pipe gets a descriptor below 10. Some shells cannot write to higher ones.
     """
 
     def __init__(self) -> None:
@@ -53,8 +41,7 @@ class NotifySocket:
         self._folder = ""
         self.environment = {"HOLDFAST_READY_FD": str(self._writer)}
         with contextlib.suppress(OSError):
-            # Creating the socket for sd_notify messages can fail, for example in a read-only container. The child
-            # process can then still report its status through a pipe.
+            # In a read-only container this fails, and only the pipe is left.
             self._folder = tempfile.mkdtemp(prefix="holdfast-")
             path = os.path.join(self._folder, "notify")
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -64,9 +51,6 @@ class NotifySocket:
 
     @property
     def inherits(self) -> tuple[int, ...]:
-        """The file descriptors that the supervised command must inherit: the write end of the
-        pipe for its status messages.
-        """
         return (self._writer,)
 
     @property
@@ -75,9 +59,7 @@ class NotifySocket:
         return [self._reader] if self._socket is None else [self._reader, self._socket.fileno()]
 
     def read(self) -> list[tuple[str, str]]:
-        """Return the sd_notify status messages (such as ``READY=1``) that the command has sent since the last
-        call, as (key, value) pairs.
-        """
+        """Return the (key, value) pairs that have arrived since the last call."""
         return [_assignment(line) for message in self._messages() for line in message.split(b"\n") if b"=" in line]
 
     def _messages(self) -> Iterator[bytes]:
@@ -92,9 +74,7 @@ class NotifySocket:
             yield whole
 
     def clear(self) -> None:
-        """Discard any unread status messages, such as READY=1, that an earlier run of the
-        supervised command has sent.
-        """
+        """Discard what an earlier run of the command has sent."""
         for _ in range(AT_ONCE):
             if not any(True for _ in self._messages()):
                 break
@@ -115,11 +95,7 @@ def _assignment(line: bytes) -> tuple[str, str]:
 
 
 class ServiceManager:
-    """An object that reports this process's status to a service manager such as systemd, and optionally writes it
-    to a file for health probes.
-
-    It does nothing if there is neither a service manager nor such a file.
-    """
+    """The reporter of this process's status to the service manager and the state file, where they exist."""
 
     def __init__(self, state: StateFile | None = None) -> None:
         self._state = state
@@ -128,12 +104,7 @@ class ServiceManager:
             self._address = "\0" + self._address[1:]
 
     def tell(self, *assignments: str, **state: Any) -> None:
-        """Report this process's status to the service manager (systemd) and to health probes, as in
-        ``tell("READY=1", status="leading")``.
-
-        Positional arguments are sd_notify messages for the service manager. Keyword arguments are written to the state
-        file that health probes read.
-        """
+        """Send ``assignments`` to the service manager, and write ``state`` to the state file."""
         if self._state is not None:
             self._state.say(**state)
         if "status" in state:
@@ -149,9 +120,7 @@ class ServiceManager:
 
     @property
     def watchdog_s(self) -> float | None:
-        """The longest interval, in seconds, that systemd's watchdog allows between two WATCHDOG=1 messages from this
-        process, or None if there is no watchdog.
-        """
+        """The longest pause that systemd allows between two WATCHDOG=1, or None without a watchdog."""
         if os.environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
             return None
         microseconds = os.environ.get("WATCHDOG_USEC", "")
@@ -159,9 +128,7 @@ class ServiceManager:
 
     @contextlib.contextmanager
     def pinged_while(self, is_well: Callable[[], bool]) -> Generator[None]:
-        """Send the systemd watchdog message ``WATCHDOG=1`` periodically during the ``with`` block, as long as
-        ``is_well()`` returns True.
-        """
+        """Send WATCHDOG=1 regularly in this block, whenever ``is_well()``."""
         every_s = min((self.watchdog_s or math.inf) / 3, math.inf if self._state is None else BEAT_S)
         done = threading.Event()
         if every_s < math.inf:

@@ -1,6 +1,4 @@
-"""Handles POSIX signals for `holdfast lead`. It also lets the main thread sleep in such a
-way that a signal wakes it.
-"""
+"""The signal handlers of `holdfast lead`, and a sleep that they end."""
 
 from __future__ import annotations
 
@@ -25,10 +23,7 @@ class StopRequested(BaseException):
 
 
 class SignalHandler:
-    """The POSIX signal handling of `holdfast lead`.
-
-    The main thread sleeps in `wait` until a signal arrives or another thread calls `wake`.
-    """
+    """The signals to `lead`. The main thread sleeps in `wait` until one arrives or another thread calls `wake`."""
 
     def __init__(self) -> None:
         self.stopped_by: int | None = None
@@ -40,7 +35,6 @@ class SignalHandler:
 
     @contextlib.contextmanager
     def handled(self) -> Generator[None]:
-        """Install this object's handlers for POSIX signals, such as SIGTERM, for the duration of the ``with`` block."""
         self._reader, self._writer = os.pipe()
         for end in (self._reader, self._writer):
             os.set_blocking(end, False)
@@ -54,9 +48,7 @@ class SignalHandler:
 
     @contextlib.contextmanager
     def interrupting(self) -> Generator[None]:
-        """Return a context manager whose ``with`` block is interrupted by `StopRequested` as soon as a signal
-        asks this process to stop.
-        """
+        """Raise `StopRequested` in this block as soon as a signal asks this process to stop."""
         try:
             self._interruptible = True
             self.raise_if_stopped()
@@ -70,15 +62,11 @@ class SignalHandler:
 
     @property
     def stopping(self) -> str:
-        """A message such as "received SIGTERM" if a signal has told this process to stop.
-        Otherwise an empty string.
-        """
+        """A reason such as "received SIGTERM", or "" if no signal has asked this process to stop."""
         return "" if self.stopped_by is None else f"received {name_of(self.stopped_by)}"
 
     def wait(self, until: float, files: Sequence[int] = ()) -> None:
-        """Sleep until the monotonic time ``until``. Return early if a POSIX signal arrives, `wake` is called, or one of
-        the file descriptors in ``files`` becomes readable.
-        """
+        """Sleep until the monotonic time ``until``, a signal, `wake`, or until one of ``files`` is readable."""
         left_s = min(max(0.0, until - monotonic()), LONGEST_S)
         ready, _, _ = select.select([self._reader, *files], [], [], left_s)
         if self._reader in ready:
@@ -88,7 +76,7 @@ class SignalHandler:
     def wake(self) -> None:
         """End the sleep in `wait`. May be called from any thread."""
         with contextlib.suppress(OSError):
-            # Errors can be ignored: if the wake-up pipe is full or closed, `wait` returns at once anyway.
+            # If the pipe is full or closed, `wait` returns at once anyway.
             os.write(self._writer, b"!")
 
     def _handle(self, signum: int, frame: object) -> None:
@@ -96,7 +84,7 @@ class SignalHandler:
         if signum in STOPPING:
             self.stopped_by = self.stopped_by or signum
             if self._interruptible:
-                # Raise `StopRequested` only for the first signal, so that a second one cannot interrupt the clean-up.
+                # A second signal must not interrupt the clean-up.
                 self._interruptible = False
                 raise StopRequested
         elif signum in FORWARDED and self.forward is not None:
@@ -104,7 +92,6 @@ class SignalHandler:
 
 
 def name_of(signum: int) -> str:
-    """Return the name of a signal, such as SIGTERM."""
     try:
         return signal.Signals(signum).name
     except ValueError:  # a real-time signal has no name

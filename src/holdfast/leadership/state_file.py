@@ -17,28 +17,20 @@ from ..text_input import read_small_file
 Wanted = Literal["ready", "leading", "alive"]
 
 BEAT_S = 2.0
-"""The longest interval, in seconds, between two writes of the state file. Each write shows health probes
-that `holdfast lead` is alive.
-"""
+"""The longest pause between two writes of the state file."""
 
 SILENT_S = 30.0
-"""If the state file has not been updated for this many seconds, health probes report `holdfast lead` as hung."""
+"""The age of the state file at which a probe reports `lead` as hung."""
 
 
 class LeaderState(NamedTuple):
-    """The state of a process in a leader election, as written to a file for health probes."""
-
-    status: str = "starting"  # a human-readable description
-    stands_by: bool = False  # True while this process is waiting to become the leader
-    serves: bool = False  # True while this process is the leader, and the program that it supervises is ready
+    status: str = "starting"
+    stands_by: bool = False
+    serves: bool = False  # it leads, and its command is ready
 
 
 class StateFile:
-    """A file in which a `holdfast lead` process publishes its state for external health probes.
-
-    The file is rewritten at each change of state, and periodically as a heartbeat. ``ttl_s`` is the length of the
-    leader's lease. The constructor raises `Misuse` if the file cannot be written.
-    """
+    """The file for probes, rewritten at each change and as a heartbeat. Raises `Misuse` if it cannot be written."""
 
     def __init__(self, path: str, ttl_s: float) -> None:
         self._path = path
@@ -46,25 +38,21 @@ class StateFile:
         self._process = [os.getpid(), process_start(os.getpid()), process_space()]
         self._state = LeaderState()
         self._removed = False
-        self._lock = threading.Lock()  # The state file is written from two threads, so this lock serializes the writes.
+        self._lock = threading.Lock()
         try:
             self._write()
         except OSError as error:
             raise Misuse(f"the state file {path} cannot be written: {error.strerror}") from error
 
     def say(self, **changes: Any) -> None:
-        """Update this process's status in the file that health probes read. For example, ``say(status="leading")``
-        changes only the field ``status``.
-        """
+        """Change fields of the `LeaderState`."""
         with self._lock, contextlib.suppress(OSError):
-            # Ignore errors in writing the state file, such as a full disk. If they persist, the health check
-            # `holdfast probe` notices that the file is outdated, and fails.
+            # If a write keeps failing, the probe notices that the file is outdated.
             self._state = self._state._replace(**changes)
             if not self._removed:
                 self._write()
 
     def remove(self) -> None:
-        """Delete the file in which this process publishes its state for health probes, and stop updating it."""
         with self._lock, contextlib.suppress(OSError):
             self._removed = True
             os.unlink(self._path)
@@ -75,11 +63,7 @@ class StateFile:
 
 
 def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
-    """Check the health of a process in a leader election by reading its state file at ``path``.
-
-    ``wanted`` is the condition to check: "ready", "leading" or "alive". Return (whether the
-    condition holds, status text).
-    """
+    """Return whether the state file at ``path`` shows what is ``wanted``, and the status text."""
     try:
         fields = json.loads(read_small_file(path))
         silent_s, process = monotonic() - fields.pop("at"), fields.pop("process", None)
@@ -93,8 +77,7 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
     if has_ended:
         return False, f"`holdfast lead --state {path}` was killed; its last status was: {state.status}"
     if not 0 <= silent_s < SILENT_S:
-        # `silent_s` is the age of the process's state file. It can be negative after a reboot, which
-        # resets the monotonic clock.
+        # The age can be negative after a reboot, which resets the monotonic clock.
         return False, f"no sign of life for {abs(silent_s):.0f} s; the last status was: {state.status}"
     if state.serves and wanted != "alive" and silent_s >= ttl_s + BEAT_S:
         return (
@@ -109,9 +92,5 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
 
 
 def _has_ended(pid: int, start: str | None, space: int | None) -> bool:
-    """Return whether the process ``pid`` has certainly ended.
-
-    ``start`` and ``space`` are the start time and the PID namespace that the process recorded for itself. They guard
-    against pids that were reused or belong to another container.
-    """
+    """Return whether ``pid`` has certainly ended. ``start`` tells a reused id, and ``space`` another container's."""
     return space is not None and space == process_space() and process_start(pid) != start

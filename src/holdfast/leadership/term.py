@@ -1,8 +1,4 @@
-"""Tracks one term during which a `holdfast lead` process is the elected leader.
-
-It works out how much longer the user's command may run. It also publishes the leader's status, such as "running",
-for other processes to read.
-"""
+"""One term of `holdfast lead` as the leader."""
 
 from __future__ import annotations
 
@@ -17,28 +13,19 @@ from .policy import RestartPolicy
 from .signals import SignalHandler
 
 LOOK_S = 0.25
-"""The interval, in seconds, at which a leader checks that its lease is still valid. If a tenth of the lease's TTL is
-shorter, that is used instead.
-"""
+"""The pause between two looks at the lease, unless a tenth of its TTL is shorter."""
 
 CLOSING_S = 1.0
-"""A timeout in seconds. Before a leader resigns, it waits at most this long for its background thread to finish
-publishing a status update.
-"""
+"""How long a leader that resigns waits for a write of its status."""
 
 
 class LeadershipTerm:
-    """One period during which this process is the elected leader.
-
-    The process supervises a program that may run only on the leader. This object tracks how much
-    longer that program may run.
-    """
+    """One term as the leader: it says whether the command may run, and publishes the leader's status."""
 
     def __init__(self, leadership: Leadership, policy: RestartPolicy, signals: SignalHandler, ttl_s: float) -> None:
         self.look_s = min(LOOK_S, ttl_s / 10)
         self.limits = Limits(leadership, policy.grace_s, is_late_allowed=False)
         self.request: HandOverRequest | None = None
-        """The request that this process hand over the leadership to another machine, or None if nobody has asked."""
 
         self._leadership = leadership
         self._policy = policy
@@ -68,16 +55,12 @@ class LeadershipTerm:
 
     @property
     def silent(self) -> str:
-        """The name of the election's previous leader, if that leader died without resigning. In all
-        other cases, an empty string.
-        """
+        """The previous leader if it died without resigning, or else ""."""
         before = self._leadership.predecessor
         return "" if before is None or before.resigned else before.owner
 
     def why_not(self) -> str:
-        """Return the reason why this leader must not run the user's command now, such as "lost the lease". Return an
-        empty string if the command may run.
-        """
+        """Return why the command must not run now, or "" if it may."""
         if self._signals.stopping:
             return self._signals.stopping
         if self.request is not None:
@@ -92,21 +75,13 @@ class LeadershipTerm:
         return ""
 
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
-        """Publish the leader's ``state``, such as "running", for other processes to see.
-
-        While the leader is starting up, also add the progress message ``step`` to its log. Pass ``serves=True`` when
-        startup is complete. Later calls then ignore ``step``.
-        """
+        """Publish the leader's ``state``. Until a call with ``serves``, also add ``step`` to the log of its start."""
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves
         self._noted.set()
 
     def resign(self, *, silently: bool) -> None:
-        """Give up the leadership, so that the next leader is elected without waiting for the lease to expire.
-
-        With ``silently=True``, the next leader believes that this one crashed. It may then wait a while,
-        to let leftover work finish.
-        """
+        """Give up the leadership. With ``silently``, the next leader believes that this one crashed, and holds off."""
         self._closing = True
         self._noted.set()
         self._writer.join(CLOSING_S)

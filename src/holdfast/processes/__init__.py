@@ -1,1 +1,1 @@
-"""Runs commands as child processes: starts them, sends them signals, and stops them together with their descendants."""
+"""Commands as child processes: their supervisor, and `holdfast run`."""

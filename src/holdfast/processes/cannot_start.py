@@ -20,9 +20,7 @@ class CannotStart(HoldfastError):
 
 
 def _explain(command: str, program: str | None, error: OSError) -> str:
-    """Return a message that explains why starting ``command`` failed with ``error``. ``program`` is the path of the
-    command's executable, or None if none was found.
-    """
+    """Return why ``command`` could not be started. ``program`` is its path, if it was found."""
     if error.errno == errno.ENOEXEC:
         return f"{error.strerror}: a script needs a first line such as #!/bin/sh"
     if not isinstance(error, FileNotFoundError):

@@ -7,19 +7,15 @@ import os
 from pathlib import Path
 
 FIRST_ENVIRONMENT = Path("/proc/self/environ")
-"""The environment of this process when it was started. Only Linux has this file."""
 
 
 def environment_for_command() -> dict[str, str]:
-    """Return the environment variables for a command that this process starts.
+    """Return this process's environment, with LC_CTYPE as it was at the start.
 
-    They are those of this process, with LC_CTYPE restored to its value at startup. If no locale is set, as under cron,
-    Python sets LC_CTYPE to C.UTF-8 for itself. If a command such as ``grep`` inherited that, it would treat text in
-    other encodings as binary data.
+    Without a locale, as under cron, Python sets it for itself (PEP 538). ``grep`` would then take text in other
+    encodings for binary data.
     """
     environment = {**os.environ}
-    # If Python starts in the C locale and LC_ALL is not set, it sets LC_CTYPE to one of the following values
-    # (PEP 538). Undo that change.
     if environment.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8") and not environment.get("LC_ALL"):
         first = _first_ctype()
         if first is None:
@@ -35,7 +31,7 @@ def _first_ctype() -> str | None:
     try:
         variables = FIRST_ENVIRONMENT.read_bytes().split(b"\0")
     except OSError:
-        # Without /proc, there is no way to tell whether LC_CTYPE was inherited or set by Python at startup.
+        # Nothing tells whether Python has set it.
         return os.environ["LC_CTYPE"]
     found = [value for name, _, value in (variable.partition(b"=") for variable in variables) if name == b"LC_CTYPE"]
     return os.fsdecode(found[0]) if found else None
@@ -64,8 +60,4 @@ def _open_files() -> list[int]:
 
 
 _STARTED_WITH = [file for file in _open_files() if _can_be_inherited(file)]
-"""The inheritable file descriptors that this process was started with.
-
-They are listed at import time, before libraries open files of their own. Those files must not be
-passed on to child processes.
-"""
+"""Listed at import, before libraries open files that no command may get."""

@@ -1,6 +1,4 @@
-"""The distributed lock that ``holdfast run`` holds while it runs a command. It can be exclusive, or
-shared by several commands.
-"""
+"""The lock of ``holdfast run``, which is exclusive or shared."""
 
 from __future__ import annotations
 
@@ -23,45 +21,33 @@ from ..sync.lock import Lock
 from .process_table import ancestors
 
 JOINING = b"holdfast run: joins those that share the lock"
-"""A marker that means "I will hold this lock only for a moment".
-
-``holdfast run`` uses two locks, an exclusive one and a shared one. To get the shared lock, a command must briefly take
-the exclusive lock first. It attaches this marker to that request, for other processes to see.
-"""
+"""The payload of a claim that holds the mutex only for a moment, on its way to the shared lock."""
 
 JOINING_S = 2.0
-"""Extra seconds that ``holdfast run`` may wait for shared access to a lock, even if its timeout is 0.
+"""How long a reader may wait for the mutex even with a timeout of 0.
 
-Many commands can hold the lock together, but they acquire it one after another, in a few milliseconds each. Without the
-extra time, commands that start together could make each other fail.
+Readers pass it one by one, so those that start together would otherwise make each other fail.
 """
 
 MOST_HOLDERS = 10_000
 UNCOUNTED = 1 << 14
-"""The number of semaphore permits set aside for commands that run with ``holders=None``, meaning no limit.
+"""The permits set aside for commands with ``holders=None``, which take one each.
 
-``holdfast run`` shares a lock through a semaphore with a huge number of permits. A command with ``holders=4`` takes a
-quarter of them, not counting those set aside. A command with no limit takes just one permit. So this many unlimited
-commands still fit beside the four.
+A command with ``holders=4`` takes a quarter of the others.
 """
 
 
 class HeldLock(NamedTuple):
-    """A lock acquired by ``holdfast run``: its lease, and the fencing token to pass to the
-    command that runs under it.
-    """
+    """The lease to keep, and the token to give to the command."""
 
     lease: Lease
     token: int
 
 
 class RunLock:
-    """A distributed lock that ``holdfast run`` holds while it runs a command.
+    """A lock for one writer (``holders=1``), or for up to ``holders`` readers; None means no limit.
 
-    With ``holders=1``, the command excludes all others, like a writer. Otherwise it is a reader, and up to ``holders``
-    readers may run at once. None means no limit.
-
-    ``tell`` is called with a message for the user if the command has to wait.
+    ``tell`` gets a message if the command has to wait.
     """
 
     def __init__(
@@ -85,11 +71,9 @@ class RunLock:
         self._client = client
         self._tell = tell
         self._is_alone = holders == 1
-        # Readers and writers both start by taking this mutex, which gives them a fencing token. A writer keeps the
-        # mutex, and a reader soon releases it. It is the same lock as `client.lock(name)`.
+        # All take this mutex, `client.lock(name)`, for their token. A writer keeps it.
         self._lock = lock_options.mutex(engine, name, {"ttl_s": ttl_s, "payload": b"" if self._is_alone else JOINING})
-        # Readers hold permits of this semaphore, named `shared:NAME`. A writer waits for the readers to finish by
-        # asking for all the permits.
+        # Readers hold permits of `shared:NAME`. A writer waits for them by asking for all permits.
         self._share: LockSpec | None = None
         if engine.weighted:
             whole = lock_options.writer(engine, name, {"ttl_s": ttl_s})
@@ -97,10 +81,7 @@ class RunLock:
             self._share = replace(whole, turnstile=replace(whole.turnstile, kind="shared"), weight=weight)
 
     def acquire(self, timeout_s: float | None) -> HeldLock:
-        """Acquire the lock, and return its lease and fencing token.
-
-        Raise `AcquireTimeout` if that takes more than ``timeout_s`` seconds. The error names the current holders.
-        """
+        """Acquire the lock, or raise `AcquireTimeout`, which names the holders."""
         lock_options.check_timeout(timeout_s)
         until = math.inf if timeout_s is None else monotonic() + timeout_s
         while True:
@@ -109,16 +90,10 @@ class RunLock:
                 return held
 
     def _take_alone(self, until: float) -> HeldLock | None:
-        """Acquire this lock exclusively, like the writer of a readers-writer lock, by the deadline ``until``. Return
-        the lease and fencing token.
-
-        First take a mutex that keeps newcomers out, then wait for all shared holders to finish. Return None if
-        the mutex was lost meanwhile.
-        """
+        """Take the mutex, which keeps newcomers out, and wait for the readers. Return None if it was lost meanwhile."""
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # We want exclusive access and cannot wait, but the lock is in shared use. Give up now: a doomed attempt
-            # would only get in the way of other processes.
+            # A doomed attempt would only get in the way of others.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -131,11 +106,7 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire this readers-writer lock as a reader by the deadline ``until``. Return the lease and fencing token.
-
-        A reader briefly holds the writers' mutex while it registers, to keep writers out. Return None if that mutex is
-        lost midway; the caller should then try again.
-        """
+        """Become a reader while the mutex keeps writers out. Return None if it was lost meanwhile."""
         assert self._share is not None
         lease = self._take(self._lock, until)
         try:
@@ -149,9 +120,7 @@ class RunLock:
                 lease.release()
 
     def _take(self, spec: LockSpec, until: float) -> Lease:
-        """Acquire the lock ``spec``. If it is busy, tell the user who holds it, and wait for
-        it until the time ``until``.
-        """
+        """Acquire ``spec`` by the time ``until``. If it is busy, tell who holds it."""
         lock = Lock(self._client, spec)
         lease = lock.try_acquire()
         if lease is not None:
@@ -173,29 +142,20 @@ class RunLock:
         raise self._not_acquired()
 
     def _is_held_by_ancestor(self) -> bool:
-        """Return whether the lock is held by an outer ``holdfast run``, one that is an ancestor of this process."""
         turnstile = self._lock.turnstile
         if os.environ.get("HOLDFAST_NAME") != turnstile.name:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # An outer `holdfast run` passes its token down in HOLDFAST_TOKEN. A match alone proves nothing, since the value
-        # could come from a leader election. So check that the holder's PID is one of our ancestors.
+        # The token alone proves nothing, since it could be an election's.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _is_busy_only_briefly(self) -> bool:
-        """Return whether this readers-writer lock is busy only because other readers are acquiring it,
-        which takes just a moment.
-
-        Return False if a writer holds or wants the lock, or if a reader is waiting because the maximum
-        number of readers is reached.
-        """
+        """Return whether only joining readers are ahead: no writer, and no reader that waits for a permit."""
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(
             claim.admitted for claim in self._claims(self._share.turnstile)
         )
-
-    # The following methods build the messages for the user.
 
     def _not_acquired(self) -> AcquireTimeout:
         holders = self._holders()
@@ -203,7 +163,7 @@ class RunLock:
         return AcquireTimeout(f"{self._lock.turnstile.address} was not acquired{why}")
 
     def _holders(self) -> str:
-        """Return the names of the clients that hold the lock, as text for a message. Empty if they are unknown."""
+        """Return the holders for a message, or "" if they are unknown."""
         claims: list[ClaimView] = []
         with contextlib.suppress(HoldfastError):
             for spec in (self._lock, self._share):
@@ -215,6 +175,5 @@ class RunLock:
         return ", ".join(owners[:3]) + (f" and {len(owners) - 3} more" if len(owners) > 3 else "")
 
     def _claims(self, turnstile: Turnstile) -> tuple[ClaimView, ...]:
-        """Return who holds a lock and who waits for it."""
         session = self._client.session
         return drive(session.call(session.engine.look(turnstile))).claims
