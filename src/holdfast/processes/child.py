@@ -29,7 +29,7 @@ class Limits(NamedTuple):
 
     @property
     def _ttl_s(self) -> float:
-        return self.lease._claim_state.claim.ttl_s
+        return self.lease._claim_state.claim.ttl_s  # pyright: ignore[reportPrivateUsage]
 
     @property
     def margin_s(self) -> float:

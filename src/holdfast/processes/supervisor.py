@@ -131,7 +131,7 @@ class Supervisor:
                 os.close(copy)
         return child
 
-    def _spawn(self, child: Child, command: Any, files: Sequence[int], **options: Any) -> subprocess.Popen[bytes]:
+    def _spawn(self, child: Child, command: Any, files: Sequence[int], **options: Any) -> subprocess.Popen[Any]:
         if os.name == "nt":
             return subprocess.Popen([os.fsdecode(word) for word in command], **options)
         options["pass_fds"] = files
