@@ -259,8 +259,7 @@ def command(
             "input: leave --batch out, or add --results to print each item's result separately, in input "
             "order"
         )
-    # Hide the library's warnings. A batch job is split into many parts, each with its own lease, and a server outage
-    # would log a warning for every one.
+    # An outage would log a warning for each partition's lease.
     logging.getLogger("holdfast").setLevel(logging.ERROR)
     records = JobRecords(client, job, ttl)
     if delete:
@@ -323,11 +322,7 @@ def choose_printer(
 
 
 def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
-    """Delete a batch job and all its stored data, for the option ``--delete``.
-
-    Raises `Misuse` if processes are still working on the job. It does so too if the user gave a command to run,
-    ``cmd``, since deleting runs nothing.
-    """
+    """Delete the job and its records. Raises `Misuse` if it has members, or if ``cmd`` is given."""
     if cmd:
         raise Misuse("--delete deletes the job and runs nothing: leave CMD out")
     items = records.delete_unused()

@@ -18,11 +18,9 @@ from .state import JobCounters, JobState
 def planned_commands(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[list[bytes]]:
-    """Yield the command lines that a batch job would run, without running or changing anything.
-    This implements ``--dry-run``.
+    """Yield the command lines that one process alone would run, and change nothing.
 
-    ``given`` holds the job's input lines, and must be complete. Assume that no other process shares the work. Raises
-    `Misuse` if a line cannot be passed to the command, or if ``settings`` contradict the job's stored settings.
+    ``given`` must be complete. Raises `Misuse` if an item is refused, or if ``settings`` do not fit the job.
     """
     for items in _planned_items(records, command, settings, given):
         waiting = deque(items)
@@ -37,11 +35,7 @@ def planned_commands(
 def _planned_items(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[Iterable[JobItem]]:
-    """Yield the work items that a batch job has yet to process, so that ``--dry-run`` can print their commands.
-
-    Each value yielded is a group of items that may be passed to the same command. As in a real run, no command mixes
-    items from different groups.
-    """
+    """Yield the pending items in groups. As in a real run, no batch mixes groups."""
     state = records.state()
     job = None if state is None else records.count(state)
     if state is None or job is None or (settings.again and given and job.items and not job.unfinished):
@@ -59,11 +53,7 @@ def _planned_items(
 def _left(
     records: JobRecords, state: JobState, job: JobCounters, partition: int, retry_dead: bool, given: JobInput
 ) -> Iterator[JobItem]:
-    """Yield the work items that remain to be done in one shard of a batch job. ``partition`` is the shard's number.
-
-    Items that were submitted earlier come first, then the new ones in ``given``. Items that have failed permanently are
-    included only with ``retry_dead``.
-    """
+    """Yield a partition's pending items, with ``retry_dead`` its dead letters too, and then the new ones."""
     known: list[bytes] = []
     counters = job.counters[partition]
     skips_dead = counters.dead(state.retrials) > 0 and not retry_dead

@@ -1,4 +1,4 @@
-"""Checks whether a shared batch job has anything left to run, before a worker process joins it."""
+"""Checks whether a job has anything to run, before a process joins it."""
 
 from __future__ import annotations
 
@@ -19,10 +19,7 @@ from .waiting import wait_for_others
 
 
 class JobCheck:
-    """A start-up check for a worker process: does the shared batch job have any work left?
-
-    If not, the check can wait up to ``settings.wait_s`` seconds for another process to submit work.
-    """
+    """One process's check, which fills in ``summary`` if there is nothing to run."""
 
     def __init__(
         self,
@@ -44,13 +41,10 @@ class JobCheck:
         self._wake = wake
         self._is_interrupted = is_interrupted
         self._tell = tell
-        # This is the most recent copy of the batch job's state that this object has read from the server.
         self._seen: JobState | None = None
 
     def has_work(self) -> bool:
-        """Return whether this worker process has work to do. If there is none yet, this may first wait for
-        another process to submit some.
-        """
+        """Return whether there is work, after waiting up to ``settings.wait_s`` for another process to bring some."""
         if self._is_interrupted():
             return False
         is_idle = self._is_idle()
@@ -62,9 +56,7 @@ class JobCheck:
         return not is_idle
 
     def _is_idle(self) -> bool:
-        """Return whether this worker process has nothing to do: the shared batch job has no unfinished work, and this
-        process has no new work to submit.
-        """
+        """Return whether the job has no unfinished items, and this process no new ones."""
         state = self._seen = self._records.state()
         if state is None:
             self._summary.status = "nothing to do"
@@ -84,19 +76,13 @@ class JobCheck:
         return True
 
     def _input_has_skipped_items(self) -> bool:
-        """Return whether this process's input brings back a work item that the batch job has skipped.
-
-        For example, "a.txt" fails on Monday. On Tuesday the user leaves it out, so the job marks it as skipped. If
-        Wednesday's input has "a.txt" again, this returns True.
-        """
+        """Return whether the input brings back a failed item that an earlier run has left out."""
         return self._given.is_complete and any(
             record["attempts"] == 0 and self._given.has(one.id) for one, record in dead_items(self._records)
         )
 
     def _wait(self) -> bool:
-        """Wait for another process to submit work to this batch job. Return True if there is work to do, and False on a
-        timeout or if others have already done it.
-        """
+        """Wait for items. Return False on timeout, or if others have already run them."""
         until = monotonic() + self._settings.wait_s
         if self._settings.wait_s > 0:
             self._tell(
@@ -107,15 +93,12 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                # The job has received work, or its status would still be "nothing to do". Yet none is left for this
-                # worker. So the work is already finished, and we stop waiting.
+                # Items have come, and are already done.
                 break
         return False
 
     def report_finished(self, state: JobState, counters: JobCounters) -> None:
-        """Fill in the report that the user sees at exit, for a batch job that was already finished. It
-        explains why nothing was run.
-        """
+        """Explain in the summary why nothing was run."""
         summary = self._summary
         summary.status = "finished before" if counters.items else "nothing to do"
         summarize(summary, self._records, state, counters, self._given.has if self._given else None)

@@ -13,15 +13,9 @@ LISTED = 20
 
 @dataclass(frozen=True)
 class JobSettings:
-    """The settings with which one process takes part in a shared batch job.
+    """The settings of one member, named as the options of ``holdfast each``.
 
-    * ``workers``: how many commands the process runs at once.
-    * ``retry``: how many times a failed item is retried.
-    * ``keep_going``: put an item that fails every try on the dead-letter list, instead of stopping the job.
-    * ``again``: rerun a finished job.
-    * ``retry_dead``: rerun only the items on the dead-letter list.
-    * ``wait_s``: if the job is empty, how many seconds to wait for another process to add items.
-    * ``wait_finished``: also wait like that if the job is finished, instead of exiting at once.
+    ``wait_s`` is how long it waits while the job is empty, and with ``wait_finished`` also once it is finished.
     """
 
     workers: int
@@ -61,41 +55,27 @@ class JobSummary:
 
     job: str
     status: str
-    """How the job ended for this process: "finished", "failed", "interrupted", "nothing to do",
-    "stopped" or "finished before".
-
-    "stopped" means that another process stopped the job. "finished before" means that the job was already complete
-    when this process started.
-    """
+    """One of "finished", "failed", "interrupted", "nothing to do", "stopped" (by another member) or "finished before"."""
     items: int = 0
-    """The number of items of the whole job."""
     done: int = 0
-    """How many of the job's items this process completed."""
+    """Completed by this member. The next two count those of others since it joined, and all before."""
     done_by_others: int = 0
-    """How many of the job's items were completed by other processes after this process joined."""
     done_before: int = 0
-    """How many of the job's items were already completed when this process joined."""
     taken_over: int = 0
-    """How many of the job's items this process completed after taking them over from a dead process."""
+    """Completed here, in partitions of a member that died."""
     refused: int = 0
-    """How many items this process ran successfully but could not mark as done, because it
-    had lost its lease on them.
-    """
+    """Run successfully here, but not recorded, since the lease was lost."""
     failed: int = 0
-    """How many of the job's items have failed permanently. Items that the user has since removed from
-    the input are not counted.
-    """
+    """Failed for good, and still in the input."""
     dead: int = 0
     """How many items are on the dead-letter list."""
     cut: int = 0
     """How many outputs were too long to be recorded whole."""
     without_output: int = 0
-    """How many items succeeded, but have no stored output. This happens when one command handles several items, and
-    does not print exactly one line for each.
-    """
+    """Completed without a recorded output, since their batch did not print one line for each."""
     seconds: float = 0.0
     items_per_s: float = 0.0
-    """The job's throughput while this process took part, in items per second. The work of all processes is included."""
+    """The throughput of all members while this one took part."""
     generation: int = 0
     session: int = 0
     member: str = ""

@@ -1,6 +1,4 @@
-"""Adds job-wide totals and failures to the summary that a process reports when it stops
-working on a shared batch job.
-"""
+"""Adds the whole job's totals and failures to a member's summary."""
 
 from __future__ import annotations
 
@@ -19,11 +17,7 @@ def summarize(
     counters: JobCounters,
     is_given: Callable[[str], bool] | None = None,
 ) -> None:
-    """Fill in ``summary``, a batch job's final report, with the totals and failures of all workers.
-
-    Failed items are left out if the user has removed them from the input. ``is_given(id)`` returns False for a removed
-    item. Without that callback, the server is asked.
-    """
+    """Fill in ``summary``. Failed items count only if ``is_given(id)``, or without that, if the job's notes say so."""
     summary.items = counters.items
     summary.dead = counters.failed
     summary.done_by_others = max(0, counters.done - summary.done_before - summary.done)
@@ -37,7 +31,6 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # The report has no room for more failures. Reading on would only serve to count the items that this run
-                # left out, and there are none.
+                # The list is full, and no item is left out that would have to be counted.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

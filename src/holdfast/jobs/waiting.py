@@ -1,8 +1,4 @@
-"""Functions that wait until a batch job has items to work on.
-
-Before a process joins the job, it waits for items on its own input, such as stdin. If it has none, it can wait for
-another process to supply some.
-"""
+"""Waits for items before a process joins a job: on its own input, or from another process."""
 
 from __future__ import annotations
 
@@ -18,40 +14,28 @@ from .records import JobRecords
 from .state import JobState
 
 READ_S = 0.5
-"""How many seconds a batch job's process waits for the rest of its input, once the first item has arrived. It then
-starts uploading the items to the server.
+"""How long to wait for the rest of the input after its first item.
 
-Most inputs end within this time. With the complete input, the process can check in one step whether
-the server already has it.
+Most inputs end by then, and a complete one can be compared with the published items in one step.
 """
 
 FAST_ITEMS, FAST_S = 10_000, 30.0
-"""A batch job prefers to read its whole input before it uploads any of it. It normally waits only briefly for the
-input to end. If `FAST_ITEMS` items arrive in that time, the input is probably a file. The job then keeps reading
-for up to `FAST_S` seconds.
-"""
+"""While `FAST_ITEMS` arrive in each `READ_S`, the input is probably a file, and is read on for up to `FAST_S`."""
 
 SILENT_S = 5.0
-"""How many seconds a batch job waits for its first line on stdin before it tells the user that it is still waiting."""
+"""After so long without a first item, the user is told."""
 
 POLL_MIN_S = 0.2
 POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Wait until a batch job's first input item has arrived, and then briefly for the rest.
-
-    A background thread reads the items, for example from stdin, and collects them in ``given``.
-
-    Return early if the input ends or ``is_interrupted()`` is true. ``tell`` notifies the user of a long wait.
-    """
+    """Wait for the first item, and then briefly for the rest."""
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):
         if silent_until < monotonic():
             silent_until = float("inf")
             tell("still waiting for the first item on stdin; with < /dev/null this process joins without items")
-    # It is best to read the whole input before uploading any of it. So keep waiting while lines arrive very fast, as
-    # from a file, for up to `FAST_S` seconds.
     fast_until = monotonic() + FAST_S
     while True:
         count, until = len(given), monotonic() + READ_S
@@ -68,11 +52,7 @@ def wait_for_others(
     wake: ThreadQueue[None],
     is_interrupted: Callable[[], bool],
 ) -> bool:
-    """Wait until another process changes a batch job, for example by adding items.
-
-    Poll the server, and return True once the job's state differs from ``known``. Return False if the deadline ``until``
-    passes or ``is_interrupted()`` is true.
-    """
+    """Poll until the job's state differs from ``known``. Return False at ``until``, or after an interrupt."""
     delay_s = POLL_MIN_S
     while not is_interrupted():
         left_s = until - monotonic()
