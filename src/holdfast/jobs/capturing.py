@@ -55,7 +55,7 @@ class CapturedStream:
             self._entry.close()
 
     def take(self) -> None:
-        """Move a subprocess's pending output from its pipe into `self.file`, without blocking."""
+        """Move what is in the pipe to the file, without blocking."""
         for _ in range(PIPE_BYTES // PIECE_BYTES + 1):
             if self.pipe is None:
                 return
@@ -128,7 +128,6 @@ class CapturedOutput:
                 stream.pass_on(target)
 
     def close(self) -> None:
-        """Close the pipes, and delete the temporary files."""
         with self._lock:
             self.stdout.pipe = self.stderr.pipe = None
             self._files.close()

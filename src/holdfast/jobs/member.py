@@ -84,6 +84,7 @@ class JobMember:
         self._ordered = OrderedPartitions(records, owner, given) if printer and printer.keeps_order else None
         self._partitions = self._ordered or OwnedPartitions(records, owner)
         self._assigned_at = monotonic()
+        self._share_at = 0.0
         self._sharing = WorkSharing(command.batch)
         wake = partial(self._wake.put, None)
         self._runner = ItemRunner(records, command, settings, self._partitions, self._summary, tell, wake, printer)
@@ -233,8 +234,9 @@ class JobMember:
                 )
                 delay_s = LOOK_MAX_S
             rest_s = (monotonic() - began) * (1 / LOOK_SHARE - 1)
+            waits = self._partitions.idle or (self._ordered and not self._partitions.commands)
             with contextlib.suppress(queue.Empty):
-                self._wake.get(max(rest_s, delay_s if self._partitions.idle else LOOK_MAX_S))
+                self._wake.get(max(rest_s, delay_s if waits else LOOK_MAX_S))
             began = monotonic()
 
     def _look(self) -> JobCounters | None:
@@ -292,8 +294,9 @@ class JobMember:
 
     def _share_work(self, me: str, counters: JobCounters) -> None:
         state = self._partitions.state
-        if len(self._partitions.owned) == state.partitions:
+        if len(self._partitions.owned) == state.partitions or monotonic() < self._share_at:
             return
+        self._share_at = monotonic() + LOOK_MAX_S / 2
         assignment = self._records.members(state).assignment()
         self._sharing.observe(assignment, counters, monotonic())
         running, busy = self._partitions.movable(), len(self._partitions.commands)

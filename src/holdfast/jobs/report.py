@@ -55,7 +55,7 @@ class JobSummary:
 
     job: str
     status: str
-    """One of "finished", "failed", "interrupted", "nothing to do", "stopped" (by another member) or "finished before"."""
+    """One of "finished", "failed", "interrupted", "nothing to do", "stopped" (elsewhere) or "finished before"."""
     items: int = 0
     done: int = 0
     """Completed by this member. The next two count those of others since it joined, and all before."""

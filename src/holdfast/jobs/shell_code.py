@@ -1,10 +1,7 @@
-"""Prevents shell injection when a batch job substitutes an input item for ``{}`` in its command.
+"""Prevents shell injection when an item replaces ``{}`` in a script.
 
-For example, with the command ``sh -c 'gzip {}'``, a file named ``$(reboot)`` must be compressed, not executed. So the
-item is passed in a shell variable, and ``{}`` is replaced by a reference to that variable.
-
-Some scripts cannot be rewritten safely in this way. For those, only items without special characters may replace
-``{}``, and all other items are refused.
+In ``sh -c 'gzip {}'``, a file named ``$(reboot)`` must not be executed. So the item is passed in a variable. A script
+that cannot be rewritten safely in this way accepts only items without special characters.
 """
 
 from __future__ import annotations
