@@ -20,10 +20,10 @@ from ..constants import Choices
 from ..environment import Environment
 from ..plan import Fault, Plan
 from ..scheduler import Process
-from . import documents_newcomer
+from . import documents_leftovers, documents_newcomer
 from .base import Backend, Heal, broken
 from .documents_link import DocumentLink, Wire
-from .documents_server import DocumentServer, Features
+from .documents_server import DocumentServer, Features, Slowness
 
 FEATURES = tuple(
     Features(clock, waits, watches)
@@ -55,8 +55,11 @@ CONSTANTS: Choices = {
         "news.MOST_EARLY": (0, 1),
         "news.WAITING_S": (0.02, 0.1),
         "news.WATCHED_S": (0.2,),
+        "parts.SPARE_BYTES": (999_700, 999_950),
         "queue_cache.QUEUES_KEPT": (3, 8),
         "stamps.MOST_STAMPS": (1, 2),
+        "sweeper.MISSES": (1,),
+        "sweeper.SWEEP_S": (0.0, 1.0),
         "timing.REFRESH_S": (0.5, 2.0),
         "token_floor.ATTEMPTS": (1,),
         "unused_queues.REST_S": (0.0, 0.05),
@@ -66,6 +69,9 @@ CONSTANTS: Choices = {
         "write_turns.STUCK_S": (0.0, 0.05),
     }.items()
 }
+
+SLOW_WRITE_S, SLOW_PATIENCE_S = 0.35, 0.6
+"""How long a write takes in a slow store, and its clients' patience. A first attempt has half of that."""
 
 LONGEST_POLL = 1.25
 """The longest pause between two polls, as a multiple of the planned one."""
@@ -77,6 +83,14 @@ def features_of(plan: Plan) -> Features:
 
 def machines_of(plan: Plan) -> str:
     return Random(f"{plan.seed}:machines").choice(MACHINES)
+
+
+def slowness_of(plan: Plan) -> Slowness:
+    """Return a slow store for half of the runs whose leases are long and few enough to be renewed in one."""
+    random = Random(f"{plan.seed}:slow store")
+    if plan.least_ttl_s < 10 or plan.hosts * plan.tasks > 4 or random.random() < 0.5:
+        return Slowness()
+    return Slowness(SLOW_WRITE_S, cancels=random.random() < 0.5)
 
 
 def notice_s(plan: Plan, features: Features) -> float:
@@ -93,7 +107,9 @@ def notice_s(plan: Plan, features: Features) -> float:
         expiry_s = 3 * timing.DRIFT_SHARE * timing.REFRESH_S + plan.ttl_s * plan.has("step back")
     else:
         expiry_s = sees_s + 2 * timing.DRIFT_SHARE * plan.ttl_s
-    return expiry_s + (0.0 if features.waits else sees_s)
+    # Each of the other clients may get its write in first.
+    writes_s = 2 * plan.hosts * plan.tasks * slowness_of(plan).write_s
+    return expiry_s + writes_s + (0.0 if features.waits else sees_s)
 
 
 class Documents(Backend):
@@ -110,8 +126,12 @@ class Documents(Backend):
         self._environment = environment
         (clock,) = environment.server_clocks
         features = features_of(environment.plan)
-        self.server = DocumentServer(environment.scheduler, clock, features)
+        self.server = DocumentServer(environment.scheduler, clock, features, slowness_of(environment.plan))
         self.notice_s = notice_s(environment.plan, features)
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        return plan.but(patience_s=SLOW_PATIENCE_S) if slowness_of(plan).write_s else plan
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         world = self._environment
@@ -123,9 +143,22 @@ class Documents(Backend):
 
     def verdicts(self) -> list[Verdict]:
         plan = self._environment.plan
-        if not self.server.features.clock or not plan.tame or plan.has("step back"):
-            return []
-        return [documents_newcomer.check(self.server)]
+        verdicts = [documents_leftovers.check(self.server)] if plan.tame else []
+        if plan.tame and self.server.features.clock and not plan.has("step back"):
+            verdicts.append(documents_newcomer.check(self.server))
+        if not plan.faults and not plan.has_slow_messages:
+            verdicts.append(self._check_patience())
+        return verdicts
+
+    def _check_patience(self) -> Verdict:
+        """Check that a store which answers every request, however slowly, is never called unavailable."""
+        verdict, events = Verdict("patience"), self._environment.events
+        asks = {event["id"] for event in events if event["what"] == "ask" and event.get("timeout_s", 0) is None}
+        verdict.checked = len(asks)
+        for event in events:
+            if event["what"] == "gave_up" and event["why"] == "Unavailable" and event["id"] in asks:
+                verdict.add("unavailable", f"{event['who']} gave up on a store that answered", event)
+        return verdict
 
     def broken(self, number: int, fault: Fault) -> Heal | None:
         if fault.kind == "bounce" and self.server.process is not None:

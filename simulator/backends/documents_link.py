@@ -163,7 +163,7 @@ class DocumentLink:
         environment = Environment(
             clock.now, clock.wall, wire.random.random, machine, wire.server.new_id, waits=features.waits
         )
-        self._operations = operations = LinkOperations(environment, "", inbox, _fail)
+        self._operations = operations = LinkOperations(environment, "", inbox, fail)
         if features.watches:
             received: deque[Steps[None]] = deque()
             operations.client.news.follower = Following(
@@ -203,5 +203,5 @@ class DocumentLink:
         self._operations.client.news.unwatch(turnstile)
 
 
-def _fail(error: Exception) -> None:
+def fail(error: Exception) -> None:
     raise error

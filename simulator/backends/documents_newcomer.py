@@ -7,13 +7,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from holdfast.engines.common.operations import run
-from holdfast.engines.document.client import DocumentClient
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.link_operations import LinkOperations
 from holdfast.engines.document.steps import Call
 from holdfast.lab.checkers import Verdict
 from holdfast.model import ClaimView, Snapshot, Turnstile
 
+from .documents_link import fail
 from .documents_server import DocumentServer, Written
 
 WITHIN_S = 30.0
@@ -49,6 +50,6 @@ def _look(server: DocumentServer, one: Written, turnstile: Turnstile, wall: floa
         return getattr(store, step.method)(*step.args, step.timeout_s)
 
     environment = Environment(lambda: 7.0, lambda: 0.0, lambda: 0.5, "newcomer", server.new_id)
-    client = DocumentClient(environment, "", "newcomer", lambda at: None)
-    found: Snapshot = run(DocumentEngine(store).look(turnstile).body(client, 10.0), exchange)
+    link = LinkOperations(environment, "", "newcomer", fail)
+    found: Snapshot = run(link.call(DocumentEngine(store).look(turnstile), 10.0), exchange)
     return found.claims

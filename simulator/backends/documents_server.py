@@ -35,6 +35,14 @@ class Features(NamedTuple):
     watches: bool
 
 
+class Slowness(NamedTuple):
+    """How long the server takes for a write or a deletion, as behind a webhook. Reads stay fast."""
+
+    write_s: float = 0.0
+    cancels: bool = False
+    """Whether the server drops a write whose client has stopped waiting."""
+
+
 class Written(NamedTuple):
     """A queue with claims as it was written, and what the store's clock showed then."""
 
@@ -46,7 +54,7 @@ class Written(NamedTuple):
 class DocumentServer:
     """The server of a document store. Its documents survive a restart."""
 
-    def __init__(self, scheduler: Scheduler, clock: Clock, features: Features) -> None:
+    def __init__(self, scheduler: Scheduler, clock: Clock, features: Features, slowness: Slowness) -> None:
         self.clock = clock
         self.features = features
         self.process: Process | None = Process()  # None while the server is stopped
@@ -54,6 +62,7 @@ class DocumentServer:
         self.written: list[Written] = []
         self.slowest_reading_s = 0.0
         """The longest time that a client has waited for the store's time."""
+        self._slowness = slowness
         self._scheduler = scheduler
         self._ids = itertools.count()
         self._renewed_at: dict[tuple[str, int, int], float] = {}
@@ -71,6 +80,13 @@ class DocumentServer:
         return wall if method == "time" else math.floor(wall)
 
     def serve(self, request: tuple[Call, Reply]) -> None:
+        call, (write_s, cancels) = request[0], self._slowness
+        if not write_s or call.method not in ("write", "delete"):
+            self._execute(request)
+        elif not cancels or write_s < call.timeout_s:
+            self._scheduler.at(self._scheduler.now + write_s, self.process, self._execute, request)
+
+    def _execute(self, request: tuple[Call, Reply]) -> None:
         call, reply = request
         if call.method in ("time", "rough_time"):
             reply(self.told(call.method, self.clock.wall()))

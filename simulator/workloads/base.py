@@ -216,7 +216,7 @@ async def acquire_lease(
     ``claim_state`` is the request for the lock. ``strategy`` says how to wait, for example by queueing or polling.
     """
     key, id = claim_state.turnstile.address, host.new_id()
-    host.note("ask", key=key, id=id, weight=claim_state.claim.weight)
+    host.note("ask", key=key, id=id, weight=claim_state.claim.weight, timeout_s=timeout_s)
     session = host.session
     try:
         with Exposed(host):

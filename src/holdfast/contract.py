@@ -113,6 +113,8 @@ class Request(Generic[T]):
     op: str
     body: Any
     parse: Callable[[Any], T]
+    give_up_at: float = 0.0
+    """Until when an engine that needs many round trips may go on past a call's timeout, while its server answers."""
 
 
 Deliver = Callable[[Signal], None]

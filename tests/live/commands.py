@@ -37,7 +37,7 @@ class Commands:
     def __init__(self, folder: Path, url: str | None) -> None:
         self.folder = folder
         self.environment = {**os.environ}
-        for name in ("HOLDFAST_URL", "HOLDFAST_NAMESPACE", "COLUMNS"):
+        for name in ("HOLDFAST_URL", "HOLDFAST_NAMESPACE", "HOLDFAST_PATIENCE", "COLUMNS"):
             self.environment.pop(name, None)
         if url is not None:
             self.environment["HOLDFAST_URL"] = url

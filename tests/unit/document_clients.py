@@ -11,10 +11,11 @@ from holdfast.engines.document.client import DocumentClient
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import call_store
+from holdfast.engines.document.requests import Deadline
 from holdfast.engines.document.steps import Pause, Wait
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import Unavailable
-from holdfast.model import Claim, State, Turnstile
+from holdfast.model import NEVER_S, Claim, State, Turnstile
 
 LOCK = Turnstile("lock", "x", 1)
 numbers = itertools.count()
@@ -70,10 +71,19 @@ class Machine:
         self.client = DocumentClient(environment, "", f"inbox{id}", lambda look_at: None)
 
     def call(self, request: Any) -> Any:
-        return self._run(request.body(self.client, self.now + 10))
+        return self._run(request.body(self.client, self.deadline()))
+
+    def deadline(self) -> Deadline:
+        return Deadline(lambda: self.now, 10.0)
 
     def clear_away(self) -> None:
-        self._run(self.client.clear_away(self.now + 10))
+        self._run(self.client.clear_away(self.deadline()))
+
+    def sweep(self) -> None:
+        """Do the sweep that is owed, as a client does when it closes."""
+        while self.client.sweeper.at < NEVER_S:
+            self.client.sweeper.at = self.now
+            self.clear_away()
 
     def _run(self, operation: Any) -> Any:
         try:

@@ -609,7 +609,7 @@ def test_a_queue_is_no_longer_polled_for_a_claim_that_ended_without_a_release(ho
         one.now += 11
     else:
         one.call(*one.engine.renew([(LOCK, one.claim("a")._replace(inbox=""))]))
-    one._run(one.client.look(LOCK, one.now + 1))
+    one._run(one.client.look(LOCK, one.deadline()))
     assert one.client.news.next_at() == NEVER_S
 
 
@@ -623,7 +623,7 @@ def test_a_waiter_that_becomes_the_first_is_told_once_to_ask_before_the_holders_
     waiter.enter("c")
     ahead.leave("b")
     for _ in range(2):
-        waiter._run(waiter.client.look(LOCK, waiter.now + 1))
+        waiter._run(waiter.client.look(LOCK, waiter.deadline()))
     assert heard == [Signal(CHECK, "c")]
 
 

@@ -197,12 +197,12 @@ def test_a_reading_from_before_a_step_back_ends_no_lease_and_no_tombstone(clock:
 def test_a_late_reading_of_the_clock_does_not_replace_a_newer_one() -> None:
     store = Fleet()
     one = store.machine()
-    late = one.client._documents.read_clock(one.now + 10)
+    late = one.client._documents.read_clock(one.deadline())
     next(late)
     store.let_pass(0.1)
     told = store.shows
     store.step(-3600)
-    one._run(one.client._documents.read_clock(one.now + 10))
+    one._run(one.client._documents.read_clock(one.deadline()))
     with pytest.raises(StopIteration):
         late.send(told)
     assert one.client._documents.timing.reading().told == pytest.approx(store.shows, abs=1)
@@ -324,3 +324,53 @@ def test_a_renewal_with_a_longer_ttl_is_kept_for_that_long(clock: str) -> None:
     for _ in range(2):
         assert other.enter("b", nowait=True) is State.BUSY
         store.let_pass(90)
+
+
+@pytest.mark.parametrize(("clock", "rest_s"), [(EXACT, 3.0), (ROUGH, 3700.0), ("", 90_000.0)])
+def test_the_queues_of_short_jobs_are_swept_once_they_have_rested(clock: str, rest_s: float) -> None:
+    store = Fleet(clock)
+    holder = store.machine()
+    holder.call(holder.engine.enter(LOCK, holder.claim("held", ttl_s=1e6), False))
+    tokens = [use(store.machine(), f"job {number}") for number in range(20)]
+    for share, left in (0.2, 22), (0.8, 2):
+        store.let_pass(share * rest_s)
+        last = store.machine(wall=holder.wall)
+        use(last, f"last {share}")
+        if left == 2:
+            store.delete(key := key_of("queue", "", "lock:last 0.2"), store._documents[key].version, 1.0)
+        last.sweep()
+        assert store.queues() == left
+    assert holder.renew("held") is State.ADMITTED
+    store.step(-1e7)
+    assert use(store.machine(wall=0.0), "job 19") > max(tokens)
+
+
+def test_a_sweep_takes_no_lease_by_a_reading_from_before_a_step_back() -> None:
+    store = Fleet()
+    sweeper = store.machine()
+    use(sweeper, "new")
+    store.step(-3600)
+    holder = store.machine()
+    holder.enter("a")
+    store.let_pass(2)
+    sweeper.sweep()
+    assert holder.renew("a") is State.ADMITTED
+
+
+def test_a_client_that_saw_no_queue_long_ago_gets_a_token_above_one_that_is_deleted_meanwhile(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    store = Fleet("")
+    late, other = store.machine(wall=0.0), store.machine()
+    late.call(late.engine.look(LOCK))
+    token = use(other)
+    store.let_pass(2 * REST_WITHOUT_CLOCK_S)
+    write = store.write
+
+    def overtaken(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        other.clear_away()
+        return write(*arguments)
+
+    monkeypatch.setattr(store, "write", overtaken)
+    assert use(late) > token

@@ -1,8 +1,4 @@
-"""Connects the subcommands of ``holdfast`` to their lock engine.
-
-This module defines the shared options ``--engine``, ``--namespace`` and ``--ttl``. It also tells the
-user which engine is in use.
-"""
+"""The options that connect a subcommand to its engine."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ import click
 
 from ..secret_url import SecretUrl
 from .output import say
-from .parameters import DURATION, URL
+from .parameters import DURATION, URL, DurationType
 
 ENGINE_HELP = (
     "The URL of the engine, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
@@ -24,6 +20,7 @@ NAMESPACE_HELP = (
     "Keep locks and jobs in this namespace, apart from other applications on the same engine.  [default: "
     "HOLDFAST_NAMESPACE, or none]"
 )
+PATIENCE_HELP = "Give up if the engine has not answered a request for TIME.  [default: HOLDFAST_PATIENCE, or 5s]"
 TTL_HELP = (
     "Let others take over if this process has not renewed its lease for TIME, such as 90, 90s or 5m.  "
     "[default: 15s; on ZooKeeper, the session timeout]"
@@ -37,44 +34,45 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace`` to a click command, and connect to that lock engine while the
-    command runs. The command gets the connection as its argument ``client``.
+    """Add the engine's options to a command, and pass it a connected ``client``.
 
-    A read-only command must not create a missing SQLite database. To mark a run as read-only, pass a function
-    ``only_looks`` that returns True for its parsed options.
+    If ``only_looks`` is true of the command's options, a missing SQLite file is not created.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
     @click.option("--namespace", default="", envvar="HOLDFAST_NAMESPACE", metavar="NAME", help=NAMESPACE_HELP)
+    @click.option(
+        "--patience",
+        type=DurationType(most=86400.0, above_zero=True),
+        default=5.0,
+        envvar="HOLDFAST_PATIENCE",
+        metavar="TIME",
+        help=PATIENCE_HELP,
+    )
     @functools.wraps(command)
-    def with_client(*args: Any, engine: SecretUrl | None, namespace: str, **options: Any) -> Any:
+    def with_client(*args: Any, engine: SecretUrl | None, namespace: str, patience: float, **options: Any) -> Any:
         if options.get("map") is not None:
-            # The user has listed the data servers directly, with --node, so the command needs no lock server.
+            # With --node, the command needs no engine.
             return command(*args, client=None, **options)
         # These imports are local so that subcommands that need no engine start faster.
         from ..engines import resolve, target_or_default
         from ..sync import Client
 
         url = target_or_default(engine)
-        # Locks taken from the command line must work across processes, at least on this machine. So reject in-memory
-        # engines, whose locks work only within one process.
+        # An engine in memory is refused, since its locks would hold within this process only.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
         if only_looks(options):
-            # The command is read-only, so it must not create a SQLite database file.
             look_only(found)
-        with Client(found) as client:
+        with Client(found, patience_s=patience) as client:
             return command(*args, client=client, **options)
 
     return with_client
 
 
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace``, which select a lock database, to a read-only click command.
-
-    If the user selects a SQLite file that does not exist, the command does not create it.
-    """
+    """Like `engine_options`, for a command that only reads."""
     # `holdfast console --probe` acquires a lock to measure latency, so it needs to write to the database.
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
 

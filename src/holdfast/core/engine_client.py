@@ -84,6 +84,7 @@ class EngineClient:
         Then `Unavailable` is raised. If any attempt gets no reply, ``tracker.unknown`` is set to True.
         """
         self.refuse_fork()
+        request.give_up_at = give_up_at
         return self.retry(request.op, partial(self.runtime.call, request), give_up_at, tracker)
 
     async def retry(

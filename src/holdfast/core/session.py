@@ -130,6 +130,7 @@ class Session(EngineClient):
         answered = False
         try:
             request = self.engine.enter(claim_state.turnstile, claim, nowait)
+            request.give_up_at = give_up_at
             # The next lines are a copy of `self.retry()`. Not calling that method saves time in the common case that
             # the first attempt succeeds.
             started = runtime.now()
@@ -233,6 +234,7 @@ class Session(EngineClient):
         self.refuse_closed()
         claim, was_held = claim_state.claim, claim_state.admitted
         (request,) = self.engine.renew([(claim_state.turnstile, claim)])
+        request.give_up_at = give_up_at
 
         async def attempt(timeout_s: float) -> tuple[float, ClaimStatus]:
             # Each attempt renews the claim anew, so the lease counts from the one that is answered.
@@ -338,6 +340,7 @@ class Session(EngineClient):
         # The caller has stopped relying on the lease, so mark it as released even before the server is told.
         claim_state.ended = "released"
         request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
+        request.give_up_at = now + self.patience_s
         try:
             was_there = await runtime.call(request, self.patience_s / 2)
         except (Unavailable, OutcomeUnknown) as error:

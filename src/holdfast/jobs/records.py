@@ -29,9 +29,9 @@ from dataclasses import replace
 from ..core.locks.options import ttl_of
 from ..core.partitions.assigner import reassign
 from ..core.partitions.assignment import Assignment
-from ..core.partitions.membership import member_turnstile
+from ..core.partitions.membership import member_turnstile, partition_turnstile
 from ..errors import Misuse
-from ..model import Change, check_name
+from ..model import Change, Turnstile, check_name
 from ..runtimes.threads import drive
 from ..sync import Cell, Client, Group, Lock, Partitions, Share
 from .notes import JobNotes
@@ -165,7 +165,18 @@ class JobRecords:
                 raise Misuse(f"job {self.job!r} is running in {members} processes: end them before you delete it")
             items = sum(published.fingerprint.items for _, published in self.published(state))
             self.delete()
-            return items
+        self._forget_turnstiles(state)
+        return items
+
+    def _forget_turnstiles(self, state: JobState) -> None:
+        """Delete the job's empty queues, which a document store would keep for an hour."""
+        session, name = self.client.session, self._group_name
+        if (forget := getattr(session.engine, "forget", None)) is not None:
+            turnstiles = [partition_turnstile(name, partition) for partition in range(state.partitions)]
+            turnstiles += [Turnstile(kind, name, 1) for kind in ("partitions", "assign")]
+            turnstiles += [Turnstile("lock", f"each:{what}:{self.job}", 1) for what in ("job", "in")]
+            turnstiles.append(Turnstile("group", f"each:publishing:{self.job}", 1))
+            drive(session.call_many([forget(turnstile) for turnstile in turnstiles]))
 
     def delete(self) -> None:
         """Delete all data of the job. All its members must have stopped."""

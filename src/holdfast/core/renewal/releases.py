@@ -82,6 +82,8 @@ class BackgroundReleases:
             self._engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
             for claim_state in batch
         ]
+        for request in requests:
+            request.give_up_at = self._runtime.now() + self._patience_s
         replies = await self._runtime.call_many(requests, self._patience_s / 2)
         again_at = self._runtime.now() + pause_s(self._runtime, batch[0])
         for claim_state, reply in zip(batch, replies, strict=True):

@@ -1,97 +1,158 @@
-"""Operations on "cells", the stored values that only a lock's holder may write.
-
-The operations are generators. They yield requests to the document store, and their caller does the I/O.
-"""
+"""One client's operations on the cells in a document store."""
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import json
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple, TypeVar
 
 from ...errors import OutcomeUnknown, Unavailable
-from ...model import CellReply
+from ...model import CellReply, CellSnapshot
+from ..common import cell_change
+from ..common.cell_change import CellHead, CellPut
+from . import parts
 from .contents import CELL, CellState, Known
-from .documents import Documents, Outcome
-from .names import key_of
+from .documents import MOST_PAUSE_S, Documents, Environment, Outcome
+from .names import key_of, parts_prefix
+from .requests import Deadline
 from .steps import Steps
-from .store import Document
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 CELLS_KEPT = 64
-"""The maximum number of stored values in a client's cache. The least recently used one is dropped first. Writing a
-value that is not cached takes one extra read.
-"""
+"""How many cells a client caches, and how many cells' parts. A write to any other takes more reads."""
 
 CELL_KNOWN_S = 1.0
-"""For how many seconds a client relies on its cached copy of a stored value. After that, it reads the
-value again before writing.
-
-If a write seems to fail, the client looks for that write's id in the database, to see whether it succeeded
-after all. But only the last few ids are kept. The older the cached copy, the likelier it is that too many
-writes have happened to be sure.
+"""For how many seconds a client writes without reading first. The older its copy, the likelier it is that too many
+writes have followed to tell whether an unanswered one succeeded.
 """
+
+
+class _Done(NamedTuple):
+    reply: CellReply
+    replaced_parts: Sequence[str] = ()
 
 
 class Cells:
-    """Reads and writes "cells" for one client. A cell is a value in the database that only
-    a lock's holder may write.
-    """
+    """The cells of one namespace, as one client reads and writes them."""
 
-    def __init__(self, documents: Documents, namespace: str, clock: Callable[[], float]) -> None:
+    def __init__(self, documents: Documents, namespace: str, environment: Environment) -> None:
         self._documents = documents
         self._namespace = namespace
-        self._clock = clock
+        self._environment = environment
         self._cells: OrderedDict[str, Known[CellState]] = OrderedDict()
+        self._in_parts: OrderedDict[str, tuple[tuple[str, ...], Mapping[str, bytes | None]]] = OrderedDict()
 
     def change(
-        self, name: str, decide: Callable[[CellState | None], Outcome[CellState | None, CellReply]], until: float
+        self, name: str, operate: Callable[[CellHead | None, Mapping[str, bytes]], CellPut], until: Deadline
     ) -> Steps[CellReply]:
-        """Update the stored value ``name`` by compare-and-swap, before the deadline ``until``.
+        """Call ``operate`` with the head and the entries of a cell, write what it changes, and return its reply."""
+        documents, environment = self._documents, self._environment
+        yield from documents.prepare(until)
+        key, ask = key_of("cell", self._namespace, name), functools.partial(documents.ask, until)
+        loaded: dict[tuple[str, ...], Mapping[str, bytes | None]] = {(): {}}
+        # The content for which parts were last written, these parts, and those that were found before.
+        written: tuple[CellState | None, tuple[str, ...], Sequence[str]] = None, (), ()
 
-        ``decide`` is called with the value's current state. It returns the new state, and a `CellReply` that says
-        whether the write is accepted. This method returns that `CellReply`.
-        """
-        yield from self._documents.prepare(until)
-        key = key_of("cell", self._namespace, name)
+        def load(state: CellState) -> Steps[None]:
+            loaded[state.parts] = yield from self._read_parts(key, name, state, until)
 
-        def keep(known: Known[CellState]) -> None:
-            self._cells[key] = known
-            self._cells.move_to_end(key)
-            while len(self._cells) > CELLS_KEPT:
-                self._cells.popitem(last=False)
+        def write_parts(state: CellState, entries: Mapping[str, bytes]) -> Steps[None]:
+            nonlocal written
+            prefix = parts_prefix(key)
+            old = yield from parts.find(ask, prefix)
+            new = yield from parts.write(ask, prefix + environment.new_id(), entries, environment.most_bytes)
+            written = state, new, old
 
-        def decide_unless_done(state: CellState | None, may_be_done: bool) -> Outcome[CellState | None, CellReply]:
-            outcome = decide(state)
-            if may_be_done and not outcome.reply.accepted:
+        def decide(state: CellState | None, may_be_done: bool) -> Outcome[CellState | None, _Done]:
+            head, recent, in_parts = state or (None, dict[str, bytes](), ())
+            if state is not None and in_parts not in loaded:
+                return Outcome(state, _Done(CellReply(False)), first=functools.partial(load, state))
+            done = operate(head, entries := _merged(loaded[in_parts], recent))
+            if may_be_done and not done.reply.accepted:
                 raise OutcomeUnknown(
                     f"it is unknown whether the write to the stored value {name} took effect: no confirmation "
                     "arrived, and later writes by other clients make it impossible to check"
                 )
-            return outcome
+            if done.head is None or done.head is head:
+                return Outcome(state, _Done(done.reply))
+            after = CellState(
+                done.head, {**recent, **done.entries} if in_parts else _merged(recent, done.entries), in_parts
+            )
+            if state is None or not after.entries or _size(name, after) <= environment.most_bytes:
+                return Outcome(after, _Done(done.reply))
+            if written[0] is not state:
+                first = functools.partial(write_parts, state, _merged(entries, done.entries))
+                return Outcome(state, _Done(done.reply), first=first)
+            return Outcome(CellState(done.head, {}, written[1]), _Done(done.reply, written[2]))
 
         known = self._cells.get(key)
-        if known is not None and self._clock() - known.answered_at > CELL_KNOWN_S:
+        if known is not None and environment.clock() - known.answered_at > CELL_KNOWN_S:
             known = None
-        return (yield from self._documents.change(CELL, key, name, known, decide_unless_done, keep, until))
+        keep = functools.partial(_keep, self._cells, key)
+        reply, replaced = yield from documents.change(CELL, key, name, known, decide, keep, until)
+        yield from parts.delete(ask, replaced)
+        return reply
 
-    def read(self, name: str, until: float) -> Steps[CellState | None]:
-        """Read the stored value ``name`` from the database, or return None if it does not exist.
-        ``until`` is the deadline.
-        """
-        yield from self._documents.prepare(until)
-        return (yield from self._documents.read(CELL, key_of("cell", self._namespace, name), name, None, until)).state
-
-    def drop(self, name: str, until: float) -> Steps[bool]:
-        """Delete the lock-protected value called ``name``, and return whether it existed. ``until`` is the deadline."""
+    def read(self, name: str, keys: Sequence[str] | None, with_value: bool, until: Deadline) -> Steps[CellSnapshot]:
         yield from self._documents.prepare(until)
         key = key_of("cell", self._namespace, name)
+        state = (yield from self._documents.read(CELL, key, name, None, until)).state
+        if state is None:
+            return CellSnapshot()
+        older: Mapping[str, bytes | None] = {}
+        if state.parts and (keys is None or any(one not in state.entries for one in keys)):
+            older = yield from self._read_parts(key, name, state, until)
+        return cell_change.read(state.head, _merged(older, state.entries), keys, with_value)
+
+    def _read_parts(self, key: str, name: str, state: CellState, until: Deadline) -> Steps[Mapping[str, bytes | None]]:
+        cached = self._in_parts.get(key)
+        if cached is None or cached[0] != state.parts:
+            self._cells.pop(key, None)  # in case these parts are gone
+            cached = (
+                state.parts,
+                (yield from parts.read(functools.partial(self._documents.ask, until), name, state.parts)),
+            )
+        _keep(self._in_parts, key, cached)
+        return cached[1]
+
+    def drop(self, name: str, until: Deadline) -> Steps[bool]:
+        """Delete a cell, and return whether it existed."""
+        yield from self._documents.prepare(until)
+        key, ask = key_of("cell", self._namespace, name), functools.partial(self._documents.ask, until)
         self._cells.pop(key, None)
-        while True:
-            found: Document | None = yield from self._documents.ask(until, "read", key)
-            if found is None:
-                return False
-            if (yield from self._documents.ask(until, "delete", key, found.version)):
+        self._in_parts.pop(key, None)
+        while (found := (yield from ask("read", key))) is not None:
+            old = (yield from parts.find(ask, parts_prefix(key))) if '"parts":[' in found.text else []
+            # A request that was sent twice reports a conflict.
+            if (yield from ask("delete", key, found.version)) or (yield from ask("read", key)) is None:
+                yield from parts.delete(ask, old)
                 return True
-            if self._clock() >= until:
+            yield until.pause(MOST_PAUSE_S / 10)
+            if until.left_s <= 0:
                 raise Unavailable(
                     f"the cell {name} could not be deleted in time, because other clients kept writing to it"
                 )
+        return False
+
+
+def _merged(*layers: Mapping[str, bytes | None]) -> dict[str, bytes]:
+    """Return the entries that result if each layer changes those before it. None deletes an entry."""
+    latest = {key: entry for layer in layers for key, entry in layer.items()}
+    return {key: entry for key, entry in latest.items() if entry is not None}
+
+
+def _size(name: str, state: CellState) -> int:
+    return len(json.dumps([name, CELL.dump(state)], separators=(",", ":"))) + parts.SPARE_BYTES
+
+
+def _keep(cache: OrderedDict[K, V], key: K, value: V) -> None:
+    cache[key] = value
+    with contextlib.suppress(KeyError):  # another thread has changed the cache
+        cache.move_to_end(key)
+        while len(cache) > CELLS_KEPT:
+            cache.popitem(last=False)

@@ -5,11 +5,12 @@ The operations are generators. They yield requests to the store, and their calle
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from ...errors import Unavailable
+from ...errors import OutcomeUnknown, Unavailable
 from ...model import ClaimStatus, Listed, Turnstile
 from ..common.queue_change import QueueChange
 from .cells import Cells
@@ -18,15 +19,25 @@ from .documents import Documents, Environment, Outcome
 from .names import LAYOUT_KEY, key_of, space
 from .news import News
 from .queue_cache import QueueCache
+from .requests import Deadline
 from .stamps import QueueState, judged, lacks_stamps, needs_reading, stamped
 from .steps import Steps
 from .store import Document
+from .sweeper import Sweeper
 from .unused_queues import UnusedQueues
-from .write_turns import WriteTurns
+from .write_turns import Update, WriteTurns
 
 T = TypeVar("T")
 
+_Replies = tuple[T, Mapping[Update[Any], Any]]
+"""The reply to an update, and those to its riders."""
+
 NO_QUEUE = QueueState(None)
+
+GAP_SHARE = 0.25
+"""How often a client pauses between two writes of a queue that it shares. It needs no read between them, so without a
+pause it would win against every other client until it has nothing left to write.
+"""
 
 
 class DocumentClient:
@@ -39,31 +50,33 @@ class DocumentClient:
     def __init__(self, environment: Environment, namespace: str, inbox: str, nudge: Callable[[float], None]) -> None:
         self.inbox = inbox
         self._clock = environment.clock
+        self._random = environment.random
         self._namespace = namespace
         self._documents = Documents(environment, inbox)
         self.news = News(environment.clock, environment.random, inbox=inbox, woken=environment.waits, nudge=nudge)
         self._queues = QueueCache(self.news.is_watched)
-        self._unused = UnusedQueues(self._documents, environment.clock, nudge)
-        self.turns = WriteTurns(environment.clock)
-        self.cells = Cells(self._documents, namespace, environment.clock)
+        self._prefix = f"queue.{space(namespace)}."
+        self.sweeper = Sweeper(self._documents, self._prefix, environment.random)
+        self._unused = UnusedQueues(self._documents, self.sweeper, nudge)
+        self._turns = WriteTurns(environment.clock)
+        self.cells = Cells(self._documents, namespace, environment)
 
-    def change_queue(
-        self,
-        turnstile: Turnstile,
-        operate: Callable[[QueueChange, bool], T],
-        until: float,
-        *,
-        told: Callable[[T], Mapping[str, ClaimStatus]] | None = None,
-        stamps: bool = False,
-        is_urgent: bool = False,
+    def update(
+        self, update: Update[T], *, told: Callable[[T], Mapping[str, ClaimStatus]] | None = None, stamps: bool = False
     ) -> Steps[T]:
-        """Call ``operate`` on the queue of the lock ``turnstile``, save the queue, and return the call's result.
-        ``until`` is the deadline.
+        """Change a queue in turn with the other updates, and watch the claims that ``told`` finds in the reply."""
+        turnstile, key = update.turnstile, self._key(update.turnstile)
+        reply = yield from self._turns.in_turn(update, self.change_queue(update, stamps=stamps))
+        if told is not None:
+            queue = self._queues.queue(key)
+            self.news.add(turnstile, told(reply), queue)
+            if self._queues.queue(key) is not queue:  # another thread has changed it, and a signal could be missed
+                self.news.observe(turnstile, self._queues.queue(key))
+        return reply
 
-        - ``told`` picks this client's lock requests out of that result. They are then watched for changes.
-        - ``stamps=True`` writes the stamps that claims lack, even if nothing else changed.
-        - ``is_urgent=True`` means that other clients are waiting for this change.
-        """
+    def change_queue(self, update: Update[T], *, stamps: bool = False) -> Steps[T]:
+        """Apply ``update`` and its riders to their queue. With ``stamps``, a missing stamp is worth a write."""
+        turnstile, until = update.turnstile, update.until
         documents, key = self._documents, self._key(turnstile)
         timing = documents.timing
         yield from documents.prepare(until)
@@ -83,7 +96,7 @@ class DocumentClient:
             yield from documents.floor.read(functools.partial(documents.ask, until))
             floored = state
 
-        def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
+        def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, _Replies[T] | None]:
             stored, reading, moment = state or NO_QUEUE, timing.reading(), timing.moment()
             before = judged(stored, reading, timing.shift_s(), moment.now)
             if stored is not timed and needs_reading(before, reading, moment.now):
@@ -91,7 +104,7 @@ class DocumentClient:
             if not before.last_token:
                 moment = moment._replace(token_us=max(moment.token_us, documents.floor.token + 1))
             change = QueueChange(before.queue, turnstile, moment, before.last_token, before.tombstones)
-            reply = operate(change, may_be_done)
+            reply = update.operate(change, may_be_done or update.carrier is not None)
             if change.last_token and not before.last_token:
                 if state is None and timing.is_exact:
                     # Others could create, use and delete the queue while our write is on its way, and nothing would
@@ -100,42 +113,46 @@ class DocumentClient:
                 if stored is not floored:
                     return Outcome(state, None, first=functools.partial(read_floor, stored))
             if not change.changed and not (stamps and lacks_stamps(before, reading, moment.now)):
-                return Outcome(state, (reply,))
+                return Outcome(state, (reply, {}))
+            replies: dict[Update[Any], Any] = {}
+            for rider in self._turns.riders(update):
+                with contextlib.suppress(OutcomeUnknown):  # it finds that out in its own turn
+                    replies[rider] = rider.operate(change, may_be_done or rider.carrier is not update)
             after = before._replace(queue=change.after, last_token=change.last_token, tombstones=change.tombstones)
-            return Outcome(stamped(after, reading, moment.now), (reply,), change.signals)
+            is_urgent = any(one.is_urgent for one in (update, *replies))
+            return Outcome(stamped(after, reading, moment.now), (reply, replies), change.signals, None, is_urgent)
 
         def keep(known: Known[QueueState]) -> None:
             self._keep_queue(key, turnstile, known)
 
         known = self._queues.get(key)
         reads = known is not None and self._is_outdated(known)
+        if known is not None and not update.is_urgent and self._leaves_a_gap(known):
+            yield until.pause(2 * (documents.requests.read_s + documents.requests.write_s))
+            reads = True
         if reads:
             known = yield from self._documents.read(QUEUE, key, turnstile.address, known, until)
             keep(known)
         while True:
             done = yield from self._documents.change(
-                QUEUE, key, turnstile.address, known, decide, keep, until, is_newest=reads, is_urgent=is_urgent
+                QUEUE, key, turnstile.address, known, decide, keep, until, is_newest=reads
             )
             if done is not None:
                 break
-            if self._clock() >= until:
+            if until.left_s <= 0:
                 raise Unavailable(f"timed out while creating the queue of {turnstile.address} in the database")
             known, reads = self._queues.get(key), False
-        (reply,) = done
-        if told is not None:
-            queue = self._queues.queue(key)
-            self.news.add(turnstile, told(reply), queue)
-            if self._queues.queue(key) is not queue:
-                # Another thread has just changed the lock's cached queue. Check the new queue too, or this client could
-                # miss a notification such as "lock granted".
-                self.news.observe(turnstile, self._queues.queue(key))
+        reply, replies = done
+        for rider, theirs in replies.items():
+            rider.done = (theirs,)
+            rider.alarm.ring()
         return reply
 
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         """Cache the latest state of a lock's queue. If it has changed, notify the threads and tasks of this client that
         are waiting for the change.
         """
-        self.news.least_s = max(0.001, 2 * self._documents.request_s)
+        self.news.least_s = max(0.001, 2 * self._documents.requests.read_s)
         known = self._queues.keep(key, known)
         self._unused.note(key, known)
         self.news.observe(turnstile, None if known.state is None else known.state.queue)
@@ -144,25 +161,35 @@ class DocumentClient:
         return key_of("queue", self._namespace, turnstile.address)
 
     def _is_outdated(self, known: Known[QueueState]) -> bool:
-        """Return whether ``known``, this client's cached copy of a lock's queue, is probably out of date because other
-        clients have changed the queue.
-        """
-        queue = None if known.state is None else known.state.queue
-        if queue is None or all(entry.claim.inbox == self.inbox for entry in queue.claims.values()):
+        """Return whether a cached queue should be read again, because a write that rests on it would probably fail."""
+        requests = self._documents.requests
+        if known.asked_at <= requests.unanswered_at + requests.write_s:
+            return True  # otherwise each renewal in a slow store would collide with the one before
+        if known.state is None:
+            # A new queue's token is above the floor only if the queue was absent shortly before the floor is read.
+            return self._clock() - known.answered_at > 1.0
+        queue = known.state.queue
+        if queue is None or not self._is_shared(known) or self.news.is_followed(queue.turnstile):
             return False
-        if self.news.is_followed(queue.turnstile):
-            return False
-        return not known.is_own or self._clock() - known.answered_at > 2 * self._documents.request_s
+        return not known.is_own or self._clock() - known.answered_at > 2 * requests.read_s
 
-    def page(self, after: str, most: int, until: float) -> Steps[tuple[list[Listed], str]]:
+    def _leaves_a_gap(self, known: Known[QueueState]) -> bool:
+        has_just_written = known.is_own and self._clock() - known.answered_at < self._documents.requests.read_s
+        return has_just_written and self._is_shared(known) and self._random() < GAP_SHARE
+
+    def _is_shared(self, known: Known[QueueState]) -> bool:
+        queue = None if known.state is None else known.state.queue
+        return queue is not None and any(entry.claim.inbox != self.inbox for entry in queue.claims.values())
+
+    def page(self, after: str, most: int, until: Deadline) -> Steps[tuple[list[Listed], str]]:
         """List the locks that are in use, one page at a time. Return the page and the cursor for the next one.
 
         ``after`` is the cursor returned with the previous page. ``most`` is the maximum number of locks to read.
         ``until`` is the deadline. An empty cursor in the result means that there are no more pages.
         """
         yield from self._documents.prepare(until)
-        timing, prefix = self._documents.timing, f"queue.{space(self._namespace)}."
-        keys: Sequence[str] = yield from self._documents.ask(until, "list", prefix, after)
+        timing = self._documents.timing
+        keys: Sequence[str] = yield from self._documents.ask(until, "list", self._prefix, after)
         found: list[Listed] = []
         for key in keys[:most]:
             document: Document | None = yield from self._documents.ask(until, "read", key)
@@ -181,12 +208,12 @@ class DocumentClient:
                 found.append(listed)
         return found, keys[:most][-1] if keys else ""
 
-    def ping(self, until: float) -> Steps[None]:
+    def ping(self, until: Deadline) -> Steps[None]:
         """Send a request that changes nothing, to test the connection."""
         yield from self._documents.prepare(until)
         yield from self._documents.ask(until, "read", LAYOUT_KEY)
 
-    def watch(self, turnstile: Turnstile, until: float) -> Steps[None]:
+    def watch(self, turnstile: Turnstile, until: Deadline) -> Steps[None]:
         """Subscribe to notifications about anyone joining or leaving the queue of a lock.
 
         ``turnstile`` identifies the lock. ``until`` is the deadline for the first read of its queue.
@@ -195,7 +222,7 @@ class DocumentClient:
         yield from self.look(turnstile, until)
         self.news.watch(turnstile, self._queues.queue(self._key(turnstile)))
 
-    def look(self, turnstile: Turnstile, until: float) -> Steps[None]:
+    def look(self, turnstile: Turnstile, until: Deadline) -> Steps[None]:
         """Poll a lock once: read its holders and waiters from the store, and generate notifications for any changes.
 
         ``turnstile`` identifies the lock, and ``until`` is the deadline.
@@ -219,11 +246,17 @@ class DocumentClient:
             # cached copy of the lock's queue.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
+    def forget(self, turnstile: Turnstile, until: Deadline) -> Steps[bool]:
+        """Delete a queue without live claims, however recently it was used. Return whether it is gone."""
+        yield from self._documents.prepare(until)
+        self._queues.forget(key := self._key(turnstile))
+        return (yield from self.sweeper.delete(key, until, None))
+
     def next_cleanup_at(self) -> float:
         """Return when `clear_away` should next be called."""
         return self._unused.next_at()
 
-    def clear_away(self, until: float) -> Steps[None]:
-        """Delete the document of one queue that has been empty for long enough, giving up at the time ``until``."""
+    def clear_away(self, until: Deadline) -> Steps[None]:
+        """Delete one queue that has rested, or else take one step of a sweep."""
         if (key := (yield from self._unused.delete_next(until))) is not None:
             self._queues.forget(key)

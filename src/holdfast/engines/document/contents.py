@@ -17,6 +17,9 @@ from .timing import DRIFT_SHARE, EXACT, SKEW_S, Reading, Timing
 
 S = TypeVar("S")
 
+WITH_PARTS = LAYOUT + 0.1
+"""The layout of a cell that has parts. Releases that would miss the entries in them refuse it."""
+
 RECENT = 8
 """Each stored document lists the ids of this many of its latest writes.
 
@@ -37,14 +40,11 @@ enough to finish a countdown.
 
 
 class CellState(NamedTuple):
-    """The content of a database record that only a lock's holder may write.
-
-    ``head`` has the main value, its version and the writer's fencing token. ``entries`` is a
-    dictionary of additional data.
-    """
+    """The content of a cell's document. Its ``entries`` replace those in its ``parts``, and None deletes one."""
 
     head: CellHead
-    entries: Mapping[str, bytes]
+    entries: Mapping[str, bytes | None]
+    parts: tuple[str, ...] = ()
 
 
 class Known(NamedTuple, Generic[S]):
@@ -112,7 +112,7 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
             f"the document store has a document for {name} that was not written by holdfast: delete it, or "
             "configure another location for holdfast's documents"
         ) from None
-    if layout != LAYOUT:
+    if layout not in (LAYOUT, WITH_PARTS):
         raise other_layout(f"the database record for {name}", layout, LAYOUT)
     if fields["name"] != name:
         raise HoldfastError(
@@ -232,15 +232,24 @@ def _dump_cell(state: CellState) -> dict[str, Any]:
         "version": head.version,
         "value": None if head.value is None else _pack(head.value),
         "last": last_put if last_put[0] else None,
-        "entries": {key: _pack(value) for key, value in state.entries.items()},
+        "entries": dump_entries(state.entries),
+        **({"layout": WITH_PARTS, "parts": state.parts} if state.parts else {}),
     }
+
+
+def dump_entries(entries: Mapping[str, bytes | None]) -> dict[str, str | None]:
+    return {key: None if entry is None else _pack(entry) for key, entry in entries.items()}
+
+
+def load_entries(fields: Mapping[str, str | None]) -> dict[str, bytes | None]:
+    return {key: None if entry is None else base64.b64decode(entry) for key, entry in fields.items()}
 
 
 def _load_cell(fields: dict[str, Any], known: CellState | None, timing: Timing) -> CellState:
     fence, version, value = Fence(*fields["fence"]), fields["version"], fields["value"]
     op_id, applied = fields["last"] or ("", "")
     head = CellHead.from_stored(fence, version, op_id, applied, None if value is None else base64.b64decode(value))
-    return CellState(head, {key: base64.b64decode(entry) for key, entry in fields["entries"].items()})
+    return CellState(head, load_entries(fields["entries"]), tuple(fields.get("parts", ())))
 
 
 QUEUE: Format[QueueState] = Format(_dump_queue, _load_queue)

@@ -22,8 +22,9 @@ from ...model import Signal
 from .bells import ring
 from .contents import RECENT, Format, Known, from_text, to_text
 from .first_use import check_store
-from .steps import LEAST_CALL_S, Call, Pause, Steps
-from .store import Document, Throttled
+from .requests import Deadline, Requests
+from .steps import Steps
+from .store import Document
 from .timing import Timing
 from .token_floor import TokenFloor
 
@@ -31,41 +32,28 @@ R = TypeVar("R")
 S = TypeVar("S")
 T = TypeVar("T")
 
-WRITE_TIMES_KEPT = 4096
-"""The maximum number of documents whose last write time a client remembers. The times are needed for databases that
-limit how often a document may be written.
-"""
-
 MOST_PAUSE_S = 0.5
 """The longest pause, in seconds, before a write is retried after a compare-and-swap conflict."""
 
 URGENT_ATTEMPTS = 4
-"""How many times an urgent write, such as a lock's release, is retried at once after a compare-and-swap conflict.
-Clients that want the lock pause before each retry, so the release gets through first.
+"""How many times a release or a holder's renewal is retried at once after a conflict. Later pauses stay short, while
+those of other writes grow, so that it gets through a crowd.
 """
 
 
 class Outcome(NamedTuple, Generic[S, T]):
-    """The result of applying an operation to a stored document, such as the queue of a lock.
-
-    It holds the document's new content, the reply for the caller, and the notifications to send to clients.
-    """
-
-    # `state` is the document's new content. To skip the database write, pass the old content object itself.
+    """A document's new content, the reply for the caller, and the signals. The old content itself means no write."""
 
     state: S
     reply: T
     signals: Sequence[tuple[str | None, Signal]] = ()
     first: Callable[[], Steps[None]] | None = None
     """What has to be found out before there can be a decision. If it is given, the other fields do not count."""
+    is_urgent: bool = False
 
 
 class Environment(NamedTuple):
-    """The dependencies and limits that are passed to the code that keeps locks in a document database.
-
-    The dependencies are clocks, random numbers and ids. The limits are the database's maximum
-    document size and write rate.
-    """
+    """The clocks, random numbers and ids that a client uses, and the limits of its store."""
 
     clock: Callable[[], float]
     wall: Callable[[], float]
@@ -73,63 +61,28 @@ class Environment(NamedTuple):
     machine: str
     """An id of this machine since its last boot. It names `clock` in stamps, if the store tells no time."""
     new_id: Callable[[], str]
-    """A function that generates a unique id for each write to the database."""
     most_bytes: int = 1_000_000
     write_every_s: float = 0.0
     waits: bool = False
-    """Whether clients wait for changes by blocking in `DocumentStore.wait`.
-
-    This is False if the database lacks that method. It is also False if the database can push changes through
-    `DocumentStore.watch`, which is preferred.
-    """
+    """Whether clients block in `DocumentStore.wait`. They prefer `DocumentStore.watch` if there is both."""
 
 
 class Documents:
-    """A helper with which one client reads JSON documents from a database, and updates them by compare-and-swap.
-
-    It works the same for every kind of document, such as a lock's queue or a lock-protected value.
-    """
+    """One client's reads and updates of documents of any kind."""
 
     def __init__(self, environment: Environment, inbox: str) -> None:
         self.timing = Timing(environment.clock, environment.wall, environment.machine)
         self.floor = TokenFloor(environment.new_id)
-        self.request_s = 0.001
-        """How long a read takes on average."""
+        self.requests = Requests(environment.clock, environment.random, environment.write_every_s)
+        self.ask = self.requests.ask
         self._environment = environment
         self._clock = environment.clock
         self._random = environment.random
         self._inbox = inbox
-        self._written_at: dict[str, float] = {}
         self._is_ready = False
 
-    def ask(self, until: float, method: str, *args: Any) -> Steps[Any]:
-        """Call ``method`` of the document store, and return its reply.
-
-        If the store throttles the call, pause and retry, but not beyond the time ``until``.
-        """
-        while True:
-            began = self._clock()
-            reply = yield Call(method, args, max(LEAST_CALL_S, until - began))
-            if isinstance(reply, Throttled):
-                pause_s = reply.pause_s * (1 + self._random() / 2)
-                if self._clock() + pause_s >= until:
-                    raise reply
-                yield Pause(pause_s)
-            elif isinstance(reply, Exception):
-                raise reply
-            else:
-                if method == "read":
-                    self.request_s += (self._clock() - began - self.request_s) / 8
-                return reply
-
-    def _pause(self, pause_s: float, until: float) -> Pause:
-        return Pause(max(0.0, min(pause_s, until - self._clock())))
-
-    def prepare(self, until: float) -> Steps[None]:
-        """Get ready to send a request to the document store. ``until`` is the deadline.
-
-        On first use, check the store's data format. Also read the store's clock if there is no recent reading.
-        """
+    def prepare(self, until: Deadline) -> Steps[None]:
+        """Check the store at its first use, and read its clock if there is no recent reading."""
         if not self._is_ready:
             yield from check_store(functools.partial(self.ask, until), self._environment.new_id)
             yield from self.read_clock(until)
@@ -137,15 +90,12 @@ class Documents:
         elif self.timing.is_stale:
             yield from self.read_clock(until)
 
-    def read_clock(self, until: float) -> Steps[None]:
-        """Read the store's clock, giving up at the time ``until``."""
+    def read_clock(self, until: Deadline) -> Steps[None]:
+        """Read the store's clock."""
         return self.timing.read(functools.partial(self.ask, until))
 
-    def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
-        """Read and deserialize the database record ``key``. Return an empty result if the record does not exist.
-
-        ``until`` is the deadline. ``known`` is the result of the previous read, or None.
-        """
+    def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: Deadline) -> Steps[Known[S]]:
+        """Read a document, which may not exist. ``known`` is the result of the previous read."""
         asked_at = self._clock()
         found: Document | None = yield from self.ask(until, "read", key)
         if found is None:
@@ -154,20 +104,13 @@ class Documents:
         known = from_text(form, name, found.text, found.version, state, self.timing)
         return known._replace(asked_at=asked_at, answered_at=self._clock())
 
-    def _write(self, key: str, text: str, version: Any, until: float) -> Steps[Any]:
+    def _write(self, key: str, text: str, version: Any, until: Deadline) -> Steps[Any]:
         if len(text) > self._environment.most_bytes:
             raise Misuse(
                 f"the stored data for {key} would have {len(text):,} bytes, but this store allows at most "
                 f"{self._environment.most_bytes:,}; write a smaller value, or for a lock, let fewer clients "
                 "wait, since each waiter is stored too"
             )
-        if every_s := self._environment.write_every_s:
-            early_s = self._written_at.get(key, -every_s) + every_s - self._clock()
-            if early_s > 0:
-                yield self._pause(early_s, until)
-            if len(self._written_at) >= WRITE_TIMES_KEPT:
-                self._written_at.clear()
-            self._written_at[key] = self._clock()
         return (yield from self.ask(until, "write", key, text, version))
 
     def change(
@@ -178,20 +121,14 @@ class Documents:
         known: Known[S] | None,
         decide: Callable[[S | None, bool], Outcome[S | None, T]],
         keep: Callable[[Known[S]], None],
-        until: float,
+        until: Deadline,
         *,
         is_newest: bool = False,
-        is_urgent: bool = False,
     ) -> Steps[T]:
-        """Update the database record ``key`` by compare-and-swap, retrying on conflicts until the deadline ``until``.
+        """Update a document by compare-and-swap, and return the reply of the `Outcome` that was written.
 
-        The callback ``decide`` gets the current content. It returns the new content, and a result
-        for this method to return.
-
-        - ``form`` converts the content to and from JSON.
-        - ``name`` is the record's readable name, such as a lock's name.
-        - ``known`` is the cached copy of the record, or None.
-        - ``keep`` is called to update the cache after each read and each successful write.
+        ``decide`` gets the content, and whether an earlier attempt may have been written. ``known`` is the cached copy,
+        and ``keep`` is called with each newer one.
         """
         if known is None:
             known, is_newest = (yield from self.read(form, key, name, None, until)), True
@@ -231,10 +168,10 @@ class Documents:
                     yield from self._ring(outcome.signals, until)
                     return outcome.reply
                 attempts[id] = outcome
-                conflicts = len(attempts) - URGENT_ATTEMPTS * is_urgent
+                conflicts = len(attempts) - URGENT_ATTEMPTS * outcome.is_urgent
                 if conflicts > 0:
-                    longest_s = self.request_s * 2 ** min(conflicts, 10)
-                    yield self._pause(min(MOST_PAUSE_S, longest_s) * self._random(), until)
+                    longest_s = self.requests.read_s * 2 ** min(conflicts, 1 if outcome.is_urgent else 10)
+                    yield until.pause(min(MOST_PAUSE_S, longest_s) * self._random())
             elif is_newest:
                 return outcome.reply
             before = known
@@ -245,14 +182,13 @@ class Documents:
                     yield from self._ring(attempts[id].signals, until)
                     return attempts[id].reply
             if attempts and known.version != before.version:
-                # A database record lists the ids of its last `RECENT` writes, and ours is not among them. But if there
-                # were more writes than that, ours may have succeeded and dropped off the list.
+                # After more than `RECENT` writes, ours may have dropped off the list.
                 may_be_done |= not before.writes < known.writes <= before.writes + RECENT
-            if self._clock() >= until:
+            if until.left_s <= 0:
                 why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
-    def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: float) -> Steps[None]:
+    def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: Deadline) -> Steps[None]:
         """Send notifications to other clients, by writing them to each client's inbox record in the
         database. Errors are ignored.
 

@@ -6,7 +6,7 @@ protects is another document.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
@@ -28,17 +28,18 @@ from ...model import (
     is_named,
 )
 from ..common import cell_change
+from ..common.cell_change import CellHead, CellPut
 from ..common.queue_change import QueueChange
 from .client import DocumentClient
-from .contents import CellState
-from .documents import Outcome
 from .links import AsyncDocumentLink, DocumentLink
+from .requests import Deadline
 from .steps import Steps
 from .store import DocumentStore
+from .write_turns import Update
 
 T = TypeVar("T")
 
-Body = Callable[[DocumentClient, float], Steps[T]]
+Body = Callable[[DocumentClient, Deadline], Steps[T]]
 """A function that carries out one request to the database. It takes a client and a deadline, and returns a generator
 that yields the database calls to make.
 """
@@ -73,8 +74,7 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # Reserve 4096 bytes of each record for overhead. Half of the rest is for the value, and half for the
-            # key-value entries stored with it. Base64 turns 3 bytes into 4, so the value's limit is 1/2 * 3/4 = 3/8.
+            # 4096 bytes are for the rest. The value gets half of what remains, in Base64.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -87,19 +87,11 @@ class DocumentEngine:
     def ping(self) -> Request[None]:
         return _request("ping", lambda client, until: client.ping(until))
 
-    # The following methods build the requests that work on the queues of locks.
-
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
-            update = client.change_queue(
-                turnstile,
-                lambda change, _: change.enter(claim, nowait),
-                until,
-                told=lambda status: {claim.id: status},
-                # A client that does not wait cannot watch a claim expire, so it leaves stamps for the next one.
-                stamps=nowait,
-            )
-            return client.turns.in_turn(turnstile.address, update, until, is_urgent=False)
+        def body(client: DocumentClient, until: Deadline) -> Steps[ClaimStatus]:
+            update = Update(turnstile, lambda change, _: change.enter(claim, nowait), until)
+            # A client that does not wait cannot watch a claim expire, so it leaves stamps for the next one.
+            return client.update(update, told=lambda status: {claim.id: status}, stamps=nowait)
 
         return _request("enter", body)
 
@@ -112,11 +104,10 @@ class DocumentEngine:
                 )
             return change.leave(claim_id, tombstone)
 
-        def body(client: DocumentClient, until: float) -> Steps[bool]:
+        def body(client: DocumentClient, until: Deadline) -> Steps[bool]:
             client.news.remove(turnstile, claim_id)
             try:
-                update = client.change_queue(turnstile, leave, until, is_urgent=True)
-                return (yield from client.turns.in_turn(turnstile.address, update, until, is_urgent=True))
+                return (yield from client.update(Update(turnstile, leave, until, rides=True, is_urgent=True)))
             finally:
                 if client.news.line is not None:
                     client.news.line.leave(claim_id)
@@ -134,8 +125,7 @@ class DocumentEngine:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         def look(change: QueueChange, _: bool) -> Snapshot:
             found = change.look()
-            # We can only estimate the database server's time. So a lease may seem to have a negative age, or more time
-            # left than its TTL. Clamp both numbers.
+            # The store's time is only estimated, so an age may seem negative, or more than a TTL may seem left.
             claims = (
                 view._replace(
                     age_s=max(0.0, view.age_s), remaining_s=min(view.remaining_s, change.claims[view.id].claim.ttl_s)
@@ -144,10 +134,10 @@ class DocumentEngine:
             )
             return replace(found, claims=tuple(claims))
 
-        return _request("look", lambda client, until: client.change_queue(turnstile, look, until))
+        return _request("look", lambda client, until: client.change_queue(Update(turnstile, look, until)))
 
     def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        def body(client: DocumentClient, until: float) -> Steps[Sequence[Turnstile]]:
+        def body(client: DocumentClient, until: Deadline) -> Steps[Sequence[Turnstile]]:
             found: list[Turnstile] = []
             start = ""
             while True:
@@ -159,48 +149,33 @@ class DocumentEngine:
         return _request("list", body)
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        def body(client: DocumentClient, until: float) -> Steps[Page]:
+        def body(client: DocumentClient, until: Deadline) -> Steps[Page]:
             listed, after = yield from client.page(start, PAGE, until)
             found: tuple[Listed, ...] = tuple(one for one in listed if is_named(one.turnstile.address, prefix))
             return Page(found, after)
 
         return _request("list", body)
 
-    # The following methods build requests for cells (values that only a lock's holder may write).
+    def forget(self, turnstile: Turnstile) -> Request[bool]:
+        """Delete the document of a queue without live claims at once, because its name will not be used again."""
+        return _request("forget", lambda client, until: client.forget(turnstile, until))
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        def decide(state: CellState | None) -> Outcome[CellState | None, CellReply]:
-            reply, head = cell_change.open_cell(None if state is None else state.head, fence)
-            if state is not None and head is state.head:
-                return Outcome(state, reply)
-            return Outcome(CellState(head, {} if state is None else state.entries), reply)
+        def operate(head: CellHead | None, _: Mapping[str, bytes]) -> CellPut:
+            return CellPut(*cell_change.open_cell(head, fence))
 
-        return _request("open", lambda client, until: client.cells.change(cell, decide, until))
+        return _request("open", lambda client, until: client.cells.change(cell, operate, until))
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        def decide(state: CellState | None) -> Outcome[CellState | None, CellReply]:
-            if state is None:
-                return Outcome(None, CellReply(False))
-            done = cell_change.put(state.head, state.entries, fence, version, op_id, value, changes)
-            if done.head is None:
-                return Outcome(state, done.reply)
-            merged = {**state.entries, **done.entries}
-            return Outcome(
-                CellState(done.head, {key: entry for key, entry in merged.items() if entry is not None}), done.reply
-            )
+        def operate(head: CellHead | None, entries: Mapping[str, bytes]) -> CellPut:
+            return cell_change.put(head, entries, fence, version, op_id, value, changes)
 
-        return _request("put", lambda client, until: client.cells.change(cell, decide, until))
+        return _request("put", lambda client, until: client.cells.change(cell, operate, until))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
-        def body(client: DocumentClient, until: float) -> Steps[CellSnapshot]:
-            state = yield from client.cells.read(cell, until)
-            if state is None:
-                return CellSnapshot()
-            return cell_change.read(state.head, state.entries, keys, with_value)
-
-        return _request("read", body)
+        return _request("read", lambda client, until: client.cells.read(cell, keys, with_value, until))
 
     def drop(self, cell: str) -> Request[bool]:
         return _request("drop", lambda client, until: client.cells.drop(cell, until))
@@ -211,9 +186,9 @@ def _renew(turnstile: Turnstile, claims: Sequence[Claim]) -> Request[dict[str, C
         found = {claim.id: change.renew(claim) for claim in claims}
         return {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
 
-    def body(client: DocumentClient, until: float) -> Steps[dict[str, ClaimStatus]]:
-        update = client.change_queue(turnstile, renew, until, told=_same)
-        return client.turns.in_turn(turnstile.address, update, until, is_urgent=True)
+    def body(client: DocumentClient, until: Deadline) -> Steps[dict[str, ClaimStatus]]:
+        holds = any(client.news.is_admitted(turnstile, claim.id) for claim in claims)
+        return client.update(Update(turnstile, renew, until, rides=True, is_urgent=holds), told=_same)
 
     return _request("renew", body)
 

@@ -17,8 +17,9 @@ from . import bells
 from .client import DocumentClient
 from .documents import Environment
 from .names import inbox_key
+from .requests import Deadline, pause_of
 from .steps import Alarm, Call, Pause, Steps, Wait
-from .store import Document
+from .store import Document, Throttled
 
 T = TypeVar("T")
 
@@ -58,7 +59,11 @@ class LinkOperations:
     def call(self, request: Request[T], timeout_s: float) -> Steps[T]:
         if self.is_closed:
             raise Misuse("this client is closed")
-        client, until = self.client, self._clock() + timeout_s
+        client, until = self.client, Deadline(self._clock, timeout_s, request.give_up_at)
+        if request.op == "renew" and not request.give_up_at:
+            # The renewer must hear of silence in time, but a write that begins after a conflict needs its time too.
+            until = Deadline(self._clock, timeout_s, self._clock() + 2 * timeout_s)
+            until.resends = False
         operation: Steps[T] = request.body(client, until)
         self._may_have_bell |= self._environment.waits and request.op in ("enter", "renew")
         reply = yield from operation
@@ -69,7 +74,7 @@ class LinkOperations:
         return request.parse(reply)
 
     def watch(self, turnstile: Turnstile, timeout_s: float) -> Steps[None]:
-        return self.client.watch(turnstile, self._clock() + timeout_s)
+        return self.client.watch(turnstile, Deadline(self._clock, timeout_s))
 
     def listen(self, deliver: Deliver, resync: Callable[[], None]) -> list[Steps[None]]:
         """Return the loops that find signals, which the link runs side by side. Later calls return none."""
@@ -80,7 +85,7 @@ class LinkOperations:
 
     def look(self, turnstile: Turnstile) -> Steps[None]:
         """Read a queue once, and deliver the signals that follow from it. Errors are logged, not raised."""
-        operation = self.client.look(turnstile, self._clock() + LOOK_S)
+        operation = self.client.look(turnstile, Deadline(self._clock, LOOK_S))
         return self._in_background(operation, f"read the queue of {turnstile.address}")
 
     def receive(self, turnstile: Turnstile, document: Document | None) -> Steps[None]:
@@ -95,9 +100,11 @@ class LinkOperations:
             log.debug("cannot read the queue of %s: %s", turnstile.address, error)
 
     def close(self) -> Steps[None]:
-        """Delete the empty queues that are due and this client's bell, and end the loops."""
-        until = self._clock() + CLOSE_S
-        while not self.is_closed and self.client.next_cleanup_at() <= self._clock() < until:
+        """Delete the empty queues that are due and this client's bell, sweep if that is owed, and end the loops."""
+        until, sweeper = Deadline(self._clock, CLOSE_S), self.client.sweeper
+        if sweeper.at < NEVER_S:
+            sweeper.at = self._clock()
+        while not self.is_closed and self.client.next_cleanup_at() <= self._clock() and until.left_s > 0:
             with contextlib.suppress(HoldfastError):
                 yield from self.client.clear_away(until)
         if self._may_have_bell and not self.is_closed:
@@ -125,23 +132,28 @@ class LinkOperations:
             for turnstile in client.news.due():
                 yield from self.look(turnstile)
             if client.next_cleanup_at() <= self._clock():
-                yield from self._in_background(client.clear_away(self._clock() + LOOK_S), "delete an unused queue")
+                deletion = client.clear_away(Deadline(self._clock, LOOK_S))
+                yield from self._in_background(deletion, "delete an unused queue")
 
     def _hear(self, resync: Callable[[], None]) -> Steps[None]:
         """Deliver the signals that other clients write to this client's inbox."""
         key, sweep_at = inbox_key(self.client.inbox), -NEVER_S
+        heard = None
         while not self.is_closed:
             if sweep_at <= self._clock():
                 sweep_at = self._clock() + bells.UNHEARD_S
                 yield from bells.sweep(key, LOOK_S, self._environment.wall())
-            found = yield Call("wait", (key, None), WAIT_S)
+            began, found = self._clock(), (yield Call("wait", (key, None), WAIT_S))
+            # A store that refuses to wait or to delete may also do so without an error.
+            is_refused = self._clock() - began < 1.0 and found in (None, heard)
             if isinstance(found, Document):
-                for signal in bells.signals_in(found):
+                for signal in bells.signals_in(heard := found):
                     self.client.news.hear(signal)
                 found = yield Call("delete", (key, found.version), LOOK_S)
-            if isinstance(found, Exception) and not self.is_closed:
+            if (is_refused or isinstance(found, Exception)) and not self.is_closed:
                 log.debug("cannot receive lock notifications from the document store, will try again: %s", found)
-                yield Pause(0.5 + self._environment.random())
+                asked_s = pause_of(found) if isinstance(found, Throttled) else 0.0
+                yield Pause(max(0.5, asked_s) + self._environment.random())
                 resync()
 
     def _in_background(self, operation: Steps[None], what: str) -> Steps[None]:

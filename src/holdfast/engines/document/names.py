@@ -38,6 +38,11 @@ def key_of(kind: str, namespace: str, name: str) -> str:
     return f"{kind}.{space(namespace)}.{_readable(name)}.{_digest(name, 15)}"
 
 
+def parts_prefix(key: str) -> str:
+    """Return how the keys of the parts of the cell with this key begin."""
+    return f"part.{_digest(key, 15)}."
+
+
 def inbox_key(inbox: str) -> str:
     """Return the database key to which other clients write notifications for one client.
     ``inbox`` is that client's id.

@@ -247,6 +247,12 @@ class News:
         """Return whether this client has a claim in the queue, or watches its members."""
         return turnstile.address in self._queues
 
+    def is_admitted(self, turnstile: Turnstile, claim_id: str) -> bool:
+        """Return whether this client knows that a claim of its own is admitted."""
+        watched = self._queues.get(turnstile.address)
+        place = None if watched is None else watched.places.get(claim_id)
+        return place is not None and place.admitted
+
     def is_followed(self, turnstile: Turnstile) -> bool:
         """Return whether the database notifies this client when the given lock changes."""
         watched = self._queues.get(turnstile.address)

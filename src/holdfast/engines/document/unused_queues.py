@@ -13,8 +13,10 @@ from ...errors import OutcomeUnknown, Unavailable
 from ...model import NEVER_S
 from .contents import Known
 from .documents import Documents
+from .requests import Deadline
 from .stamps import QueueState
 from .steps import Steps
+from .sweeper import Sweeper
 from .timing import DRIFT_SHARE
 
 REST_S = 1.0
@@ -32,7 +34,7 @@ RETRY_S = 10.0
 """For how many seconds nothing is deleted after the store has failed to answer."""
 
 UNUSED_KEPT = 4096
-"""How many empty queues a client remembers. Beyond that, the oldest stays in the store until it is used again."""
+"""How many empty queues a client remembers. Beyond that, the oldest is left to sweeps."""
 
 
 class _Unused(NamedTuple):
@@ -45,15 +47,19 @@ class _Unused(NamedTuple):
 class UnusedQueues:
     """The empty queues that one client will delete. Its threads share this object without a mutex."""
 
-    def __init__(self, documents: Documents, clock: Callable[[], float], nudge: Callable[[float], None]) -> None:
+    def __init__(self, documents: Documents, sweeper: Sweeper, nudge: Callable[[float], None]) -> None:
         self._documents = documents
-        self._clock = clock
+        self._sweeper = sweeper
+        self._clock = documents.timing.now
         self._nudge = nudge
         self._unused: OrderedDict[str, _Unused] = OrderedDict()
         self._not_before = -NEVER_S
 
     def note(self, key: str, known: Known[QueueState]) -> None:
         """Plan or cancel the deletion of a queue, of which ``known`` is the latest copy."""
+        if known.is_own and known.writes == 1:
+            self._sweeper.owe(key)
+            self._nudge(self._sweeper.at)
         state, before = known.state, self._unused.get(key)
         if before is not None and before.version == known.version:
             return
@@ -61,27 +67,33 @@ class UnusedQueues:
         if state is None or state.queue is not None:
             return
         documents = self._documents
-        rest_s = REST_S if documents.timing.is_exact else REST_WITHOUT_CLOCK_S
         # A token that is ahead of the clock stays until the clock has passed it. Earlier releases do not read the
         # floor, and one client's wrong clock should not raise the tokens of all names.
         now_us = (self._clock() + documents.timing.shift_s()) * 1e6
         ahead_s = max(0.0, state.last_token - max(now_us, documents.floor.token)) / 1e6
-        wait_s = max(rest_s + ahead_s, TOMBSTONE_S * bool(state.tombstones), CREATING_S * (not state.last_token))
+        wait_s = max(
+            self._rest_s() + ahead_s, TOMBSTONE_S * bool(state.tombstones), CREATING_S * (not state.last_token)
+        )
         due = self._clock() + wait_s * (1 + DRIFT_SHARE)
         self._unused[key] = _Unused(due, known.version, state.last_token, is_ahead=ahead_s > REST_S)
         with contextlib.suppress(KeyError):  # another thread may have emptied it meanwhile
             while len(self._unused) > UNUSED_KEPT:
-                self._unused.popitem(last=False)
-        self._nudge(due)
+                self._sweeper.owe(self._unused.popitem(last=False)[0], is_left=True)
+        self._nudge(min(due, self._sweeper.at))
+
+    def _rest_s(self) -> float:
+        return REST_S if self._documents.timing.is_exact else REST_WITHOUT_CLOCK_S
 
     def next_at(self) -> float:
-        """Return when the next queue is due to be deleted."""
-        return max(self._not_before, min((one.due for one in list(self._unused.values())), default=NEVER_S))
+        """Return when `delete_next` has something to do."""
+        return max(self._not_before, min([self._sweeper.at, *(one.due for one in list(self._unused.values()))]))
 
-    def delete_next(self, until: float) -> Steps[str | None]:
-        """Delete one queue that is due, unless it has changed meanwhile. Return its key, or None if none is due."""
+    def delete_next(self, until: Deadline) -> Steps[str | None]:
+        """Delete one queue that is due, unless it has changed, and return its key. If none is due, go on sweeping."""
         now, waiting = self._clock(), list(self._unused.items())
         key = next((key for key, one in waiting if one.due <= now), None)
+        if key is None and self._sweeper.at <= now:
+            yield from self._sweeper.step(until, self._unused, self._rest_s())
         if key is None or (unused := self._unused.pop(key, None)) is None:
             return None
         ask = functools.partial(self._documents.ask, until)

@@ -1,9 +1,7 @@
-"""Makes the threads and tasks of one client take turns when they update a lock's queue.
+"""Makes the threads and tasks of one client take turns when they update a queue, and share their writes.
 
-A queue is updated by compare-and-swap, so only one of several concurrent writes succeeds. If n threads all try at once,
-they need about n² requests. If they take turns, they need n.
-
-Taking turns only saves requests. Compare-and-swap keeps the queue correct either way.
+Only one of several concurrent writes succeeds, so n threads that try at once need about n² requests, and n in turns.
+Renewals and releases need no turn of their own: they *ride* on the next write of the update that has its turn.
 """
 
 from __future__ import annotations
@@ -11,80 +9,103 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Callable
-from typing import TypeVar
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
 
 from ...errors import Unavailable
-from .steps import Alarm, Steps, Wait
+from ...model import Turnstile
+from ..common.queue_change import QueueChange
+from .requests import Deadline
+from .steps import LEAST_CALL_S, Alarm, Steps, Wait
 
 T = TypeVar("T")
 
 STUCK_S = 1.0
-"""If one update takes longer than this many seconds, its connection may be dead. The others then stop waiting."""
+"""If a request is this many seconds overdue, its connection may be dead. The other updates then stop waiting."""
 
 
-class _Update:
-    """An update that has its turn or waits for it."""
+@dataclass(eq=False, slots=True)
+class Update(Generic[T]):
+    """One operation on a queue."""
 
-    def __init__(self, is_urgent: bool) -> None:
-        self.is_urgent = is_urgent
-        self.alarm = Alarm()
+    turnstile: Turnstile
+    operate: Callable[[QueueChange, bool], T]
+    """Changes the queue and returns the reply. It is told whether an earlier attempt may have been written."""
+    until: Deadline
+    rides: bool = False
+    is_urgent: bool = False
+    """Whether it is a release or a holder's renewal, which others should not delay."""
+    carrier: object = None
+    """The other update that has tried to write it, or something else if several have."""
+    done: tuple[T] | None = None
+    """The reply, once another update has written it."""
+    alarm: Alarm = field(default_factory=Alarm)
 
 
 class _Turns:
     """The updates of one queue. The first has had its turn since the time ``since``."""
 
     def __init__(self, since: float) -> None:
-        self.updates: list[_Update] = []
+        self.updates: list[Update[Any]] = []
         self.since = since
 
 
 class WriteTurns:
-    """Lets only one operation of a client at a time update each lock's stored queue."""
+    """The updates that one client is making or waiting to make."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._mutex = threading.RLock()  # reentrant, because a signal handler may use a lock
         self._queues: weakref.WeakValueDictionary[str, _Turns] = weakref.WeakValueDictionary()
 
-    def in_turn(self, address: str, operation: Steps[T], until: float, *, is_urgent: bool) -> Steps[T]:
-        """Run ``operation``, an update of the queue ``address`` with the deadline ``until``, when it has its turn.
+    def in_turn(self, update: Update[T], operation: Steps[T]) -> Steps[T]:
+        """Run ``operation``, which writes ``update``, when it has its turn, unless another update writes it before.
 
-        Urgent updates go first. The wait takes at most half of the remaining time, to leave the rest for the write.
-        Then an urgent update goes ahead, and any other raises `Unavailable`.
+        The wait leaves half of the timeout for the write. Then a rider goes ahead, and a new claim is `Unavailable`.
         """
-        now, update = self._clock(), _Update(is_urgent)
-        turns = self._queues.setdefault(address, _Turns(now))
+        address = update.turnstile.address
+        turns = self._queues.setdefault(address, _Turns(self._clock()))
         try:
-            self._join(turns, update)
-            if not (yield from self._wait(turns, update, (now + until) / 2)) and not is_urgent:
+            with self._mutex:
+                if not turns.updates:
+                    turns.since = self._clock()
+                turns.updates.append(update)
+            if not (yield from self._wait(turns, update)) and not update.rides:
                 raise Unavailable(
                     f"timed out waiting to update the lock {address}: too many threads or tasks of this client are "
                     "using that lock at once"
                 )
-            return (yield from operation)
+            with self._mutex:
+                update.rides = False
+            return (yield from operation) if update.done is None else update.done[0]
         finally:
             self._leave(turns, update)
 
-    def _join(self, turns: _Turns, update: _Update) -> None:
+    def riders(self, carrier: Update[Any]) -> list[Update[Any]]:
+        """Return the waiting updates that the next write of ``carrier`` is to include."""
         with self._mutex:
-            updates = turns.updates
-            if not updates:
-                turns.since = self._clock()
-            place = len(updates)
-            if update.is_urgent:
-                place = next((at for at in range(1, place) if not updates[at].is_urgent), place)
-            updates.insert(place, update)
+            turns = self._queues.get(carrier.turnstile.address)
+            found = [one for one in (turns.updates if turns else ()) if one.rides and one.done is None]
+            for one in found:
+                one.carrier = carrier if one.carrier in (None, carrier) else self
+            return found
 
-    def _wait(self, turns: _Turns, update: _Update, until: float) -> Steps[bool]:
-        """Wait until ``update`` may begin. Return False if the time ``until`` comes first."""
-        while turns.updates[0] is not update and (now := self._clock()) < turns.since + STUCK_S:
-            if now >= until:
+    def _wait(self, turns: _Turns, update: Update[Any]) -> Steps[bool]:
+        """Wait until ``update`` is done or may begin. Return False if its time runs out first."""
+        until = update.until
+        while update.done is None and (first := turns.updates[0]) is not update:
+            stuck_in_s = max(turns.since, first.until.expected_at) + STUCK_S - self._clock()
+            if stuck_in_s <= 0:
+                break
+            if not first.until.is_failing:
+                until.extend()
+            if (spare_s := until.left_s - until.timeout_s / 2) <= 0:
                 return False
-            if not (yield Wait(update.alarm, min(until, turns.since + STUCK_S) - now)):
+            if not (yield Wait(update.alarm, max(LEAST_CALL_S, min(spare_s, stuck_in_s)))):
                 break
         return True
 
-    def _leave(self, turns: _Turns, update: _Update) -> None:
+    def _leave(self, turns: _Turns, update: Update[Any]) -> None:
         with self._mutex:
             updates = turns.updates
             if update not in updates:

@@ -1,0 +1,130 @@
+"""Sends requests to a store in the time that an operation has, and keeps the pauses that the store asks for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from ...errors import OutcomeUnknown, Unavailable
+from ...model import NEVER_S
+from .steps import LEAST_CALL_S, Call, Pause, Steps
+from .store import Throttled
+
+LONGEST = 24
+"""How many times its timeout an operation lasts at most."""
+
+LEAST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 300.0
+"""The bounds of a pause that a store asks for."""
+
+PAUSES_KEPT = 4096
+"""How many pauses a client remembers before it forgets those that are over."""
+
+
+class Deadline:
+    """When an operation gives up: after ``timeout_s`` seconds, or later while the store answers, up to ``limit``."""
+
+    def __init__(self, clock: Callable[[], float], timeout_s: float, limit: float = 0.0) -> None:
+        now = clock()
+        self.timeout_s = timeout_s
+        self.expected_at = now
+        """When the operation's present step should be over."""
+        self.is_failing = False
+        """Whether a request has failed since the last write that was answered. Reads then prove nothing."""
+        self.resends = True
+        """Whether a write that times out may be sent again, instead of being reported at once."""
+        self._clock = clock
+        self._at = now + timeout_s
+        self._limit = max(self._at, min(limit, now + LONGEST * timeout_s))
+
+    @property
+    def left_s(self) -> float:
+        return self._at - self._clock()
+
+    def extend(self, share: float = 1.0) -> bool:
+        """Leave ``share`` of the timeout from now on, as far as the limit allows. Return whether that is more."""
+        before = self._at
+        self._at = max(before, min(self._limit, self._clock() + share * self.timeout_s))
+        return self._at > before
+
+    def pause(self, pause_s: float, share: float = 0.5) -> Pause:
+        """Return a pause that takes at most ``share`` of the time left, so that a request can follow it."""
+        pause_s = min(pause_s, max(LEAST_CALL_S, share * self.left_s))
+        self.expected_at = self._clock() + pause_s
+        return Pause(pause_s)
+
+
+def pause_of(refusal: Throttled) -> float:
+    """Return the pause that a store has asked for, within bounds."""
+    return min(max(LEAST_PAUSE_S, refusal.pause_s), LONGEST_PAUSE_S)
+
+
+class Requests:
+    """One client's requests to a store."""
+
+    def __init__(self, clock: Callable[[], float], random: Callable[[], float], write_every_s: float) -> None:
+        self.read_s = 0.001
+        """How long a read takes on average."""
+        self.unanswered_at = -NEVER_S
+        """When a write last got no answer. It may still be executed."""
+        self.write_s = 0.0
+        """How long the last write took that was answered."""
+        self._clock = clock
+        self._random = random
+        self._write_every_s = write_every_s
+        self._pauses: dict[tuple[str, ...], tuple[float, str]] = {}  # by method and key: until when, and why
+
+    def ask(self, until: Deadline, method: str, *args: Any) -> Steps[Any]:
+        """Call ``method`` of the store, and return its reply.
+
+        A write gets twice the timeout if the last one was slow. If it times out while the store answers reads, it is
+        sent once more with that much.
+        """
+        is_write = method in ("write", "delete")
+        is_slow = is_write and self.write_s > until.timeout_s / 2
+        if is_slow:
+            until.extend(2)
+        try:
+            return (yield from self._send(until, method, args))
+        except OutcomeUnknown as unknown:
+            self.unanswered_at = self._clock()
+            if not (is_write and until.resends) or until.left_s > until.timeout_s / 10 or not until.extend(0.5):
+                raise
+            until.is_failing = False
+            try:
+                yield from self._send(until, "read", args[:1])
+                until.extend(2)
+                return (yield from self._send(until, method, args))
+            except Unavailable as error:
+                raise unknown from error
+
+    def _send(self, until: Deadline, method: str, args: tuple[Any, ...]) -> Steps[Any]:
+        kind, is_write = (method, *args[:1]), method in ("write", "delete")
+        while True:
+            if (paused := self._pauses.get(kind)) and (early_s := paused[0] - self._clock()) > 0:
+                if early_s >= until.left_s:
+                    raise Throttled(paused[1], early_s)
+                yield until.pause(early_s, 1.0)
+            if is_write and self._write_every_s:
+                self._hold_back(kind, self._write_every_s, f"the store allows a write in {self._write_every_s:g} s")
+            began = self._clock()
+            until.expected_at = began + 2 * max(self.read_s, self.write_s)
+            reply = yield Call(method, args, max(LEAST_CALL_S, until.left_s))
+            if not isinstance(reply, Exception):
+                break
+            until.is_failing = True
+            if not isinstance(reply, Throttled):
+                raise reply
+            self._hold_back(kind, pause_of(reply) * (1 + self._random() / 2), str(reply))
+        if is_write:
+            self.write_s, until.is_failing = self._clock() - began, False
+        elif method == "read":
+            self.read_s += (self._clock() - began - self.read_s) / 8
+        if not until.is_failing:
+            until.extend()
+        return reply
+
+    def _hold_back(self, kind: tuple[str, ...], pause_s: float, why: str) -> None:
+        now = self._clock()
+        if len(self._pauses) >= PAUSES_KEPT:
+            self._pauses = {other: paused for other, paused in self._pauses.copy().items() if paused[0] > now}
+        self._pauses[kind] = now + pause_s, why
