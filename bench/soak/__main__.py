@@ -18,7 +18,7 @@ from holdfast.lab.servers import NotInstalled
 from ..common import machine
 from .measure import Soaked, soak
 from .page import document, table
-from .sites import serving
+from .sites import STORES, serving
 from .work import PARTS
 
 PATIENCE_S = 10.0
@@ -31,6 +31,12 @@ HELD: Mapping[str, int] = {
     "zookeeper": 2_000,
     "etcd": 4_000,
     "postgres": 5_000,
+    "mysql": 500,
+    "mongodb": 500,
+    "kubernetes": 100,
+    "consul": 200,
+    "dynamodb": 200,
+    "s3": 100,
 }
 """For each engine, how many locks the soak test holds at once, unless --held is given."""
 
@@ -43,7 +49,7 @@ COUNTS: Mapping[str, int] = {
 }
 """How many operations each workload of the soak test performs, unless --count is given."""
 
-CYCLE: Mapping[str, int] = {"zookeeper": 3 * 4096, "etcd": 3 * 4096}
+CYCLE: Mapping[str, int] = dict.fromkeys(("zookeeper", "etcd", *STORES), 3 * 4096)
 """For these engines, the number of lock names in a soak test is rounded up to a multiple of this value.
 
 Their clients cache up to 4,096 lock names and then start over. The test compares memory usage after a third of the

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from .client import Client, Failed
 from .limits import LIMITS, NAME, RETURNED, WAIT, Figures, grown
-from .sites import Site
+from .site import Site
 from .work import Held, Work
 
 SETTLE_S = 6.0
@@ -156,7 +156,7 @@ class Soak:
         if not self.site.age():
             return
         until, before = time.monotonic() + REMOVED_S, self.site.stored().expiring
-        while (left := self.site.stored().expiring) > 0.9 * before:
+        while (left := self.site.stored().expiring) > max(0.9 * before, LIMITS["lasting"].free):
             if time.monotonic() >= until:
                 self.problems["old"] = (
                     f"{left:,} of {before:,} old entries were not removed, though clients are working"
@@ -166,6 +166,7 @@ class Soak:
             # Keep the client active with a lock name that it has used before. Cleanup must work
             # even if no new names appear.
             self.client.do(range(1))
+            self.site.visit()
 
     def hold(self, count: int, seconds: float) -> None:
         """Acquire ``count`` locks and hold them for ``seconds`` seconds.

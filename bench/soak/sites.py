@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import os
 import sqlite3
 import tempfile
@@ -10,56 +11,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from holdfast.lab.servers import ServerProcess
+from holdfast.lab.servers import ServerProcess, aws
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
 
+from .document_site import DocumentSite
 from .limits import Stored
+from .site import Site
 
 IDLE_S = 3600.0
 """How many seconds an unused lock's row stays in PostgreSQL before clients may delete it."""
-
-
-class Site:
-    """An engine under a soak test, with methods that measure its servers' stored entries, memory and CPU time.
-
-    This base class is used for the in-memory engine, which has no servers. It reports zero for everything.
-    """
-
-    keeps_names = False
-    """Whether the engine still stores a lock's last fencing token for some time after the lock is released.
-
-    That keeps tokens increasing even if a clock is set back.
-    """
-
-    def __init__(self, url: str, servers: Sequence[ServerProcess] = ()) -> None:
-        self.url = url
-        self.servers = servers
-
-    def stored(self) -> Stored:
-        """Return how many keys, rows or znodes the servers store, split into permanent and expiring ones."""
-        return Stored(0, 0)
-
-    def age(self) -> bool:
-        """Backdate the server's records of unused locks, so that clients will delete them as expired, and return True.
-
-        On engines that expire such records without help from clients, do nothing and return False.
-        """
-        return False
-
-    def memory_mb(self) -> float:
-        """Return how much memory the servers use, in megabytes."""
-        return sum(map(_anonymous_mb, self._pids()))
-
-    def cpu_s(self) -> float:
-        """Return the CPU time of the servers and their child processes."""
-        return sum(map(_cpu_s, self._pids()))
-
-    def _pids(self) -> Sequence[int]:
-        return [server.process.pid for server in self.servers if server.process is not None]
 
 
 class SqliteSite(Site):
@@ -221,26 +185,6 @@ def _uptime_s() -> float:
     return clock.now()
 
 
-def _anonymous_mb(pid: int) -> float:
-    """Return how many megabytes of RAM the process ``pid`` uses, not counting memory-mapped files."""
-    with contextlib.suppress(OSError):  # the process may have just ended
-        for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-            if line.startswith("RssAnon"):
-                return int(line.split()[1]) / 1024
-    return 0.0
-
-
-def _cpu_s(pid: int) -> float:
-    """Return the CPU time of a process."""
-    with contextlib.suppress(OSError):
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-    return 0.0
-
-
-# -- starting the servers
-
-
 @contextlib.contextmanager
 def serving(name: str) -> Iterator[Site]:
     """Start the servers for the engine ``name``, such as "redis", and yield a `Site` that measures them.
@@ -256,6 +200,14 @@ def serving(name: str) -> Iterator[Site]:
         elif name == "quorum":
             with QuorumServers(folder, count=3) as nodes:
                 yield QuorumSite(nodes.url, nodes.servers)
+        elif name in STORES:
+            # The client's process inherits these settings, so that boto3 uses dummy keys and asks nobody for others.
+            for variable in [variable for variable in os.environ if variable.startswith("AWS_")]:
+                del os.environ[variable]
+            os.environ.update(aws.ENVIRONMENT)
+            kind = getattr(importlib.import_module(f"holdfast.lab.servers.{name}"), STORES[name])
+            with kind(folder) as server:
+                yield DocumentSite(server.new_url(), [server])
         else:
             kind, site = SERVERS[name]
             with kind(folder) as server:
@@ -267,6 +219,16 @@ def _zookeeper(folder: Path) -> ZooKeeperServer:
     often = ("-Dznode.container.checkIntervalMs=1000", "-Dznode.container.maxPerMinute=1000000")
     return ZooKeeperServer(folder, "", *often)
 
+
+STORES: Mapping[str, str] = {
+    "mysql": "MySqlServer",
+    "mongodb": "MongoServer",
+    "kubernetes": "KubernetesServer",
+    "consul": "ConsulServer",
+    "dynamodb": "DynamoServer",
+    "s3": "S3Server",
+}
+"""The servers of the document stores, by their modules. Some of these import a client library."""
 
 SERVERS: Mapping[str, tuple[Any, type[Site]]] = {
     "redis": (RedisServer, RedisSite),
