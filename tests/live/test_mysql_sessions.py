@@ -241,14 +241,34 @@ def test_a_long_queue_needs_one_connection_for_most_waiters_and_gives_all_back(
         assert holder.lock("x").try_acquire()
 
 
-def test_a_forked_child_that_closes_the_store_ends_no_session_of_its_parent(account: Account) -> None:
-    program = (
-        "import os, sys; from holdfast.engines.document.stores.mysql import MySqlStore\n"
-        "store = MySqlStore(sys.argv[1]); store.write('x', '1', None, 60)\n"
-        "if not os.fork(): store.close(); os._exit(0)\n"
-        "os.wait(); assert store.read('x', 60)"
-    )
-    subprocess.run([sys.executable, "-c", program, account.url], check=True, capture_output=True)
+FORKS = """
+import os, signal, sys, threading, pymysql
+from holdfast.engines.document.stores.mysql import MySqlStore
+
+store, root = MySqlStore(sys.argv[1]), pymysql.connect(host="127.0.0.1", port=int(sys.argv[2]), user="root").cursor()
+database = sys.argv[1].rpartition("/")[2]
+store.write("x", "1", None, 60)
+root.execute(f"LOCK TABLES {database}.holdfast WRITE")
+found = []
+reader = threading.Thread(target=lambda: found.append(store.read("x", 60)))
+reader.start()
+blocked = "SELECT 1 FROM information_schema.processlist WHERE user = %s AND state LIKE 'Waiting%%'"
+while not root.execute(blocked, database):
+    pass
+if not os.fork():
+    signal.alarm(30)
+    store.abandon()
+    os._exit(0)
+assert os.wait()[1] == 0
+root.execute("UNLOCK TABLES")
+reader.join()
+assert found[0].text == "1"
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="there is no fork")
+def test_a_fork_during_a_query_disturbs_neither_child_nor_parent(mysql_session: MySqlServer, account: Account) -> None:
+    subprocess.run([sys.executable, "-c", FORKS, account.url, str(mysql_session.port)], check=True)
 
 
 def test_the_doctor_names_mysqldump_if_the_database_has_other_tables(sql: Sql, account: Account) -> None:

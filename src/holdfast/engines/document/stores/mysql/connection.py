@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
 import ssl
 import struct
 from collections.abc import Sequence
@@ -191,7 +192,10 @@ class MySqlConnection:
     def abandon(self) -> None:
         """Close the socket without a word. After a fork, the parent may still be using the connection."""
         self.closed = True
-        self._connection._force_close()
+        # Closing the reader would wait for ever for a thread that was reading at the fork.
+        sock, self._connection._sock, self._connection._rfile = self._connection._sock, None, None
+        if sock is not None and (fd := sock.detach()) >= 0:
+            socket.close(fd)
 
 
 def number_of(error: Exception) -> int:
