@@ -65,13 +65,9 @@ class _PyMySqlConnection(pymysql.connections.Connection):  # type: ignore[misc]
 
 def _log_in(settings: dict[str, Any], timeout_s: float) -> Any:
     def connect(password: bytes) -> Any:
-        timeouts = dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), timeout_s)
-        return _PyMySqlConnection(
-            **settings | timeouts | {"password": password},
-            autocommit=None,
-            charset="utf8mb4",
-            client_flag=CLIENT.FOUND_ROWS,
-        )
+        arguments: dict[str, Any] = dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), timeout_s)
+        arguments |= settings | {"password": password}
+        return _PyMySqlConnection(**arguments, autocommit=None, charset="utf8mb4", client_flag=CLIENT.FOUND_ROWS)
 
     password = settings.get("password", b"")
     try:
