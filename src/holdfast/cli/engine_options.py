@@ -54,7 +54,7 @@ def engine_options(
         if options.get("map") is not None:
             # With --node, the command needs no engine.
             return command(*args, client=None, **options)
-        # These imports are local so that subcommands that need no engine start faster.
+        # Subcommands that need no engine start faster without these imports.
         from ..engines import resolve, target_or_default
         from ..sync import Client
 
@@ -78,14 +78,12 @@ def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def ttl_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the option ``--ttl``, which sets the length of a lease, to a click command."""
+    """Add ``--ttl`` to a command."""
     return click.option("--ttl", type=DURATION, metavar="TIME", help=TTL_HELP)(command)
 
 
 def look_only(engine: Any) -> None:
-    """Prevent a SQLite engine from creating its database file, for commands that only inspect locks. If the file is
-    missing, tell the user, because the path may be mistyped.
-    """
+    """Keep a SQLite engine from creating its file. If that is missing, say so, because the path may be mistyped."""
     if engine.capabilities.engine == "sqlite":
         engine.creates = False
     if lacks_file(engine):
@@ -93,7 +91,6 @@ def look_only(engine: Any) -> None:
 
 
 def lacks_file(engine: Any) -> bool:
-    """Return whether ``engine`` is a SQLite engine whose database file does not exist."""
     if engine.capabilities.engine != "sqlite":
         return False
     from ..engines.sqlite.file import is_missing
@@ -102,12 +99,9 @@ def lacks_file(engine: Any) -> bool:
 
 
 def name_engine(url: str, scope: str) -> None:
-    """Tell the user on stderr which engine stores the locks. Print its ``url``, and its ``scope``, which says whether
-    the locks work across machines.
-    """
+    """Tell the user which engine is in use, and its scope."""
     if url == "sqlite://":
         from ..engines.sqlite.engine import default_scope, default_url
 
-        # The path of the default SQLite file depends on the user's environment, so look it up.
         url, scope = default_url(), default_scope()
     say(f"{SecretUrl(url)} ({scope})")

@@ -1,7 +1,4 @@
-"""Collects what a batch job's command prints, and splits it into one result per input item.
-
-Up to 4 KiB are kept for each item.
-"""
+"""Collects what a job's command prints, and splits it into one result for each item."""
 
 from __future__ import annotations
 
@@ -90,9 +87,7 @@ def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple
 
 
 def _shortened(output: bytes) -> tuple[str, bool]:
-    """Decode a command's output, without its final newline, and truncate it to `OUT_BYTES` bytes. Return the text,
-    and whether it was truncated.
-    """
+    """Return an output without its final newline and cut to `OUT_BYTES` bytes, and whether it was cut."""
     output = output.removesuffix(b"\n")
     if len(output) <= OUT_BYTES:
         return output.decode(errors="surrogateescape"), False

@@ -12,10 +12,9 @@ from .records import JobRecords
 
 
 def completions(records: JobRecords) -> Iterator[dict[str, Any]]:
-    """Yield a dictionary for each completed item of a batch job: the item, its output, and the
-    process that completed it.
+    """Yield each completed item with its output and its member. ``cut`` says whether the output was truncated.
 
-    The field ``cut`` is True if the output was truncated. Raises `Misuse` if the job does not exist.
+    Raises `Misuse` if the job does not exist.
     """
     state = records.existing_state()
     for partition, counters in enumerate(records.count(state).counters):
@@ -28,16 +27,12 @@ def completions(records: JobRecords) -> Iterator[dict[str, Any]]:
 
 
 def dead_letters(records: JobRecords) -> Iterator[dict[str, Any]]:
-    """Yield a dictionary for each item on a batch job's dead-letter list, that is, each item that failed on every try.
-
-    The dictionary has the item, its command's exit code, and the process that ran it. Raises `Misuse` if
-    the engine has no such job.
-    """
+    """Yield each item that failed on every try, with its exit code and member. Raises `Misuse` if there is no job."""
     return ({**one.to_dict(), **record} for one, record in dead_items(records))
 
 
 def dead_items(records: JobRecords) -> Iterator[tuple[JobItem, dict[str, Any]]]:
-    """Yield ``(item, details of its failure)`` for each item of a batch job that failed on every try."""
+    """Yield each item that failed on every try, with the record of its failure."""
     state = records.existing_state()
     job = records.count(state)
     for partition, counters in enumerate(job.counters):

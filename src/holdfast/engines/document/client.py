@@ -1,7 +1,4 @@
-"""Reads and updates the queues of locks in a document store, such as a DynamoDB table, for one client.
-
-The operations are generators. They yield requests to the store, and their caller does the I/O.
-"""
+"""One client's operations on the queues in a document store."""
 
 from __future__ import annotations
 
@@ -41,11 +38,7 @@ pause it would win against every other client until it has nothing left to write
 
 
 class DocumentClient:
-    """One client's operations on the locks that are kept in a document store.
-
-    Its methods read and update each lock's queue of holders and waiters. The attribute ``cells`` has the operations on
-    values that those locks protect.
-    """
+    """One client's operations on queues. Those on cells are in ``cells``."""
 
     def __init__(self, environment: Environment, namespace: str, inbox: str, nudge: Callable[[float], None]) -> None:
         self.inbox = inbox
@@ -149,9 +142,7 @@ class DocumentClient:
         return reply
 
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
-        """Cache the latest state of a lock's queue. If it has changed, notify the threads and tasks of this client that
-        are waiting for the change.
-        """
+        """Cache a new copy of a queue, and deliver the signals that follow from it."""
         self.news.least_s = max(0.001, 2 * self._documents.requests.read_s)
         known = self._queues.keep(key, known)
         self._unused.note(key, known)
@@ -182,11 +173,7 @@ class DocumentClient:
         return queue is not None and any(entry.claim.inbox != self.inbox for entry in queue.claims.values())
 
     def page(self, after: str, most: int, until: Deadline) -> Steps[tuple[list[Listed], str]]:
-        """List the locks that are in use, one page at a time. Return the page and the cursor for the next one.
-
-        ``after`` is the cursor returned with the previous page. ``most`` is the maximum number of locks to read.
-        ``until`` is the deadline. An empty cursor in the result means that there are no more pages.
-        """
+        """Read up to ``most`` queues after the key ``after``. Return those in use, and the last key or '' at the end."""
         yield from self._documents.prepare(until)
         timing = self._documents.timing
         keys: Sequence[str] = yield from self._documents.ask(until, "list", self._prefix, after)
@@ -214,36 +201,26 @@ class DocumentClient:
         yield from self._documents.ask(until, "read", LAYOUT_KEY)
 
     def watch(self, turnstile: Turnstile, until: Deadline) -> Steps[None]:
-        """Subscribe to notifications about anyone joining or leaving the queue of a lock.
-
-        ``turnstile`` identifies the lock. ``until`` is the deadline for the first read of its queue.
-        """
+        """Read a queue, and begin to signal the changes of its members."""
         yield from self._documents.prepare(until)
         yield from self.look(turnstile, until)
         self.news.watch(turnstile, self._queues.queue(self._key(turnstile)))
 
     def look(self, turnstile: Turnstile, until: Deadline) -> Steps[None]:
-        """Poll a lock once: read its holders and waiters from the store, and generate notifications for any changes.
-
-        ``turnstile`` identifies the lock, and ``until`` is the deadline.
-        """
+        """Poll a queue once."""
         key = self._key(turnstile)
         known = yield from self._documents.read(QUEUE, key, turnstile.address, self._queues.get(key), until)
         self._keep_queue(key, turnstile, known)
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
-        """Update this client's cached copy of a lock's queue, after the database has pushed a change.
-
-        ``turnstile`` identifies the lock. ``found`` is the database record that was pushed, with the queue as JSON.
-        """
+        """Take note of a copy of a queue that the store has pushed."""
         key, now = self._key(turnstile), self._clock()
         before = self._queues.get(key)
         known = from_text(
             QUEUE, turnstile.address, found.text, found.version, self._queues.state(key), self._documents.timing
         )
         if before is None or before.version is None or known.writes > before.writes:
-            # Change events from the database can arrive late. Do not let an old event overwrite a newer
-            # cached copy of the lock's queue.
+            # A late event must not replace a newer copy.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
     def forget(self, turnstile: Turnstile, until: Deadline) -> Steps[bool]:

@@ -1,4 +1,4 @@
-"""Converts a lock's queue, or a lock-protected value, to and from the human-readable JSON document that stores it."""
+"""Converts queues and cells to and from the JSON of their documents."""
 
 from __future__ import annotations
 
@@ -21,21 +21,13 @@ WITH_PARTS = LAYOUT + 0.1
 """The layout of a cell that has parts. Releases that would miss the entries in them refuse it."""
 
 RECENT = 8
-"""Each stored document lists the ids of this many of its latest writes.
-
-If the reply to a write is lost, the client looks for its id there to learn whether the write succeeded.
-"""
+"""How many ids of its latest writes a document lists, so that a writer whose reply was lost can find its own."""
 
 
 OBSERVED_TOMBSTONES = 16
-"""How many of a lock's tombstones are protected from expiring early when the clients' clocks disagree.
+"""For how many of the newest tombstones each client starts its own countdown, if the store has no exact clock.
 
-A tombstone is a temporary record of a release. It stops a delayed request from taking the lock again. If the store
-has no exact clock, its stored expiry time comes from another client, and may be wrong. So for the newest tombstones,
-each client restarts the countdown when it first sees them.
-
-Older tombstones expire at their stored time. Without this limit, they would pile up if no client ran long
-enough to finish a countdown.
+Older ones expire at the stored date, which may be wrong. Otherwise they would pile up while no client runs for long.
 """
 
 
@@ -48,12 +40,10 @@ class CellState(NamedTuple):
 
 
 class Known(NamedTuple, Generic[S]):
-    """A client's cached copy of a database record, such as a lock's queue. It has the content and version from the
-    client's last read or write.
-    """
+    """A client's copy of a document, which was current at some moment from ``asked_at`` to ``answered_at``.
 
-    # `writes` is the number of times that the document has been written, and `recent` holds
-    # the ids of the latest writes.
+    ``writes`` counts the document's writes, and ``recent`` has the ids of the latest.
+    """
 
     state: S | None = None
     version: Any = None
@@ -61,49 +51,31 @@ class Known(NamedTuple, Generic[S]):
     recent: tuple[str, ...] = ()
     asked_at: float = 0.0
     answered_at: float = 0.0
-    """When the database's reply arrived, by this client's clock. The cached copy was current at some moment
-    between `asked_at` and this time.
-    """
     is_own: bool = False
-    """Whether this cached copy comes from this client's own write, rather than from a read."""
+    """Whether the copy comes from this client's write, not from a read."""
 
     def is_newer_than(self, other: Known[S]) -> bool:
-        """Return whether this cached copy of a document is more recent than ``other``, another
-        copy of the same document.
-        """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            # The two reads were concurrent, so their times do not show which saw newer data. Compare the record's write
-            # counter instead. It is only a fallback, because deleting the record resets it.
+            # The counter is only a fallback, because a deletion resets it.
             return self.writes > other.writes
         return self.asked_at > other.asked_at
 
 
 class Format(NamedTuple, Generic[S]):
-    """A serializer for one kind of database record, such as a lock's queue. ``dump`` converts an object to JSON fields,
-    and ``load`` converts them back.
-    """
+    """Converts one kind of content to and from JSON fields. ``load`` also gets the content that was known before."""
 
     dump: Callable[[S], dict[str, Any]]
-    # A function that turns a database record's parsed JSON back into an object. It also gets the previously loaded
-    # object, if any, and a clock, to work out when leases expire.
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...]) -> str:
-    """Serialize ``state``, such as a lock's queue, to a JSON document called ``name``.
-
-    The document also records how often it has been written (``writes``), and the ids of its latest writes (``recent``).
-    """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Deserialize ``text``, the JSON that a database has stored under ``name``.
-
-    Raises `HoldfastError` if the JSON has an unknown format, or was written for a different name.
-    """
+    """Parse a document. Raises `HoldfastError` if it has another format or name."""
     try:
         fields = json.loads(text)
         layout = fields["layout"]
@@ -123,9 +95,7 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
 
 
 def name_in(text: str) -> str:
-    """Return the "name" field of the JSON database record ``text``, such as a lock's name. Return '' if
-    holdfast did not write the record.
-    """
+    """Return the name in a document, or '' if holdfast did not write it."""
     try:
         return str(json.loads(text)["name"])
     except (ValueError, TypeError, KeyError):
@@ -163,7 +133,6 @@ def _dump_entry(entry: QueueEntry, shift_s: float) -> dict[str, Any]:
         "ends": round(entry.ends_at + shift_s, 6),
         "capacity": entry.capacity,
     }
-    # The following fields are stored only if they are set, since most queue entries need none of them.
     if claim.payload:
         fields["payload"] = _pack(claim.payload)
     if entry.admitted:

@@ -1,14 +1,7 @@
-"""Reads and updates single documents in a store by compare-and-swap.
+"""Reads and updates single documents by compare-and-swap, as generators that do no I/O themselves.
 
-An update reads a document, computes its new content, and writes it only if nobody else has written in between.
-Otherwise it starts again.
-
-The operations are generators that yield requests to the store, and do no I/O themselves. So the same code runs in
-threads, on an event loop and in the simulator.
-
-A write may succeed although its reply is lost, and a client library may send it twice. The writer could then
-mistake its own write for another client's. To prevent that, each write has a unique id, and each document lists
-the ids of its latest writes.
+A write may succeed although its reply is lost, and a client library may send it twice. So each write has a unique id,
+by which its writer recognises it in the document.
 """
 
 from __future__ import annotations
@@ -33,7 +26,7 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 MOST_PAUSE_S = 0.5
-"""The longest pause, in seconds, before a write is retried after a compare-and-swap conflict."""
+"""The longest pause after a conflict."""
 
 URGENT_ATTEMPTS = 4
 """How many times a release or a holder's renewal is retried at once after a conflict. Later pauses stay short, while
@@ -189,12 +182,7 @@ class Documents:
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
     def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: Deadline) -> Steps[None]:
-        """Send notifications to other clients, by writing them to each client's inbox record in the
-        database. Errors are ignored.
-
-        ``signals`` lists (recipient's id, notification) pairs, and ``until`` is the deadline. Do nothing if clients of
-        this database do not use inboxes.
-        """
+        """Write signals to the bells of their clients, if the store has bells. Errors are ignored."""
         if not self._environment.waits:
             return
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):

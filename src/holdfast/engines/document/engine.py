@@ -1,8 +1,4 @@
-"""An engine that works on any database with compare-and-swap.
-
-It stores each lock's queue of holders and waiters as one small document. Each value that a lock
-protects is another document.
-"""
+"""The engine for any store that can compare and swap. Each queue and each cell is one document there."""
 
 from __future__ import annotations
 
@@ -40,9 +36,7 @@ from .write_turns import Update
 T = TypeVar("T")
 
 Body = Callable[[DocumentClient, Deadline], Steps[T]]
-"""A function that carries out one request to the database. It takes a client and a deadline, and returns a generator
-that yields the database calls to make.
-"""
+"""The body of a request, which yields the calls to the store."""
 
 PAGE = 100
 """How many documents are read for one page of a listing."""
@@ -52,9 +46,7 @@ RENEWALS_AT_ONCE = 1000
 
 
 class DocumentEngine:
-    """An engine that keeps locks and other shared state in a document store with
-    conditional writes, such as MongoDB.
-    """
+    """The engine on one namespace of a `DocumentStore`."""
 
     def __init__(self, store: DocumentStore, namespace: str = "") -> None:
         if namespace:

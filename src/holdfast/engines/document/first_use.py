@@ -1,8 +1,4 @@
-"""Checks on first use that a database is safe for storing locks.
-
-Its data must be in the format that this release of holdfast uses, and it must enforce conditional
-writes (compare-and-swap).
-"""
+"""Checks a store at its first use."""
 
 from __future__ import annotations
 
@@ -17,11 +13,7 @@ from .store import Document
 
 
 def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
-    """Raise an error if a database is not safe for storing locks.
-
-    Any holdfast data in it must be in the format that this release uses. If it has no such data yet, test that it
-    enforces conditional writes (compare-and-swap).
-    """
+    """Raise an error if the store has another layout, or if it is empty and does not enforce compare-and-swap."""
     found: Document | None = yield from ask("read", LAYOUT_KEY)
     if found is None:
         if not (yield from _honours_conditions(ask, new_id)):
@@ -30,7 +22,7 @@ def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
                 "writes or deletions), so two clients could get the same lock: use another store, or a newer "
                 "release of it"
             )
-        # Record the version of holdfast's data layout in the store. It does no harm if another client does so first.
+        # Another client may do this first.
         yield from ask("write", LAYOUT_KEY, layout_text(new_id(), 0), None)
     else:
         check_layout(found)
@@ -48,16 +40,10 @@ def layout_text(id: str, floor: int) -> str:
 
 
 def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:
-    """Return whether a document store enforces conditional writes and deletions.
-
-    This tries both on a test document, with current and with outdated versions. Only those with the
-    current version may succeed.
-    """
-    # The key of a throwaway record, on which we test the database's compare-and-swap.
+    """Return whether writes and deletions of a test document succeed with its current version only."""
     key = f"probe.{new_id()}"
 
-    # The database's client library may resend a request whose reply was lost. The repeat then fails its version check,
-    # although the first attempt succeeded. So after each failure, read the record to see what really happened.
+    # A request that is sent twice reports a conflict although it has succeeded, so each failure is checked by a read.
     def write(version: Any) -> Steps[Any]:
         text = f'{{"probe":"{new_id()}"}}'
         if (new := (yield from ask("write", key, text, version))) is not None:

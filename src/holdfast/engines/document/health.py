@@ -1,6 +1,4 @@
-"""Collects facts for `holdfast doctor` about a database that stores locks as documents, such as MySQL. Nothing
-is written to the database.
-"""
+"""Collects facts about a document store for `holdfast doctor`. Nothing is written."""
 
 from __future__ import annotations
 
@@ -16,9 +14,7 @@ from .timing import EXACT, ROUGH
 
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
-    """Read the settings and the clock of the database behind ``engine``, for `holdfast doctor`. Also
-    measure how long reads take.
-    """
+    """Read the store's settings and clock, and measure how long reads take."""
     try:
         return _read_facts(engine, timeout_s, measure_s)
     finally:

@@ -26,15 +26,13 @@ T = TypeVar("T")
 log = get_logger("holdfast.document")
 
 LOOK_S = 5.0
-"""The timeout, in seconds, for background requests to the database, such as polling a lock's queue."""
+"""The timeout of background requests."""
 
 WAIT_S = 30.0
-"""The timeout, in seconds, of one blocking database call that waits for notifications from other clients.
-The call is then repeated.
-"""
+"""The timeout of one blocking wait for the bell."""
 
 CLOSE_S = 1.0
-"""The most seconds that a client spends, when it is closed, on deleting empty lock queues from the database."""
+"""How long a closing client spends on deleting queues."""
 
 
 class LinkOperations:

@@ -1,7 +1,4 @@
-"""Connects one client to a database that stores locks as JSON documents.
-
-`DocumentLink` is for threaded code, and `AsyncDocumentLink` is for asyncio.
-"""
+"""The links to a document store, for threads and for asyncio. They carry out the steps of `LinkOperations`."""
 
 from __future__ import annotations
 
@@ -39,18 +36,14 @@ T = TypeVar("T")
 log = get_logger("holdfast.document")
 
 AT_ONCE = 8
-"""The maximum number of requests from one batch that a client sends to the database in parallel."""
+"""How many requests of one batch are sent in parallel."""
 
 BATCHES = 32
 """How many batches run at the same time: more than the waiters' renewals take, so that a holder's finds a thread."""
 
 
 def call_store(store: DocumentStore, call: Call) -> Any:
-    """Execute ``call`` on a document store, and return the result.
-
-    If the method raises a `HoldfastError`, return that exception instead of raising it. An `OSError` is returned as
-    `OutcomeUnknown` for a write or deletion, and otherwise as `Unavailable`.
-    """
+    """Make a call, and return its result or its `HoldfastError`. An `OSError` is turned into one."""
     method = functools.partial(getattr(store, call.method), *call.args, call.timeout_s)
     try:
         if store.is_reentrant or threading.current_thread() is not threading.main_thread():
@@ -151,8 +144,7 @@ class DocumentLink:
         until = clock.now() + timeout_s
         replies: list[Any] = [None] * len(requests)
         numbers = iter(range(len(requests)))
-        # A non-reentrant mutex is safe here, even with signal handlers. It is held only for `next(numbers)`, a C call
-        # that no Python signal handler can interrupt.
+        # No signal handler can interrupt `next(numbers)`, so this mutex need not be reentrant.
         mutex = threading.Lock()
 
         def send() -> None:
@@ -193,15 +185,13 @@ class DocumentLink:
         self._store.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """Drop the connections that a forked child has inherited, without closing them."""
         self._store.abandon()
         self._start()
 
 
 class AsyncDocumentLink:
-    """One client's connection to a store of documents, shared by the tasks of an event loop."""
-
-    # Calls to the document store run in a thread pool, unless the store has asyncio methods (see `DocumentStore`).
+    """One client's link for an event loop. It calls the store in threads, unless that has asyncio methods."""
 
     lifeline = None
 
@@ -210,8 +200,7 @@ class AsyncDocumentLink:
         self._store = store
         self._is_async = hasattr(store, "read_async")
         if self._is_async:
-            # Make the client poll while it waits for a lock. The alternative, blocking on a database advisory lock,
-            # would stall the event loop.
+            # Waiters poll, since releasing an advisory lock would block the event loop.
             self._link.operations.client.news.line = None
         self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
         # Batches of lease renewals get their own thread pool, so that they never wait behind other calls.

@@ -9,9 +9,7 @@ import re
 
 _OTHER = re.compile(r"[^a-z0-9]+")
 READABLE = 32
-"""A lock's database key includes at most this many characters of the lock's name, to help people recognise it. A hash
-of the whole name makes the key unique.
-"""
+"""How many characters of a name its key shows. A hash of the whole name makes the key unique."""
 
 
 def _readable(text: str) -> str:
@@ -24,17 +22,12 @@ def _digest(text: str, size: int) -> str:
 
 
 def space(namespace: str) -> str:
-    """Encode ``namespace`` so that it can be part of a database key. The empty namespace becomes "main"."""
     return f"{_readable(namespace)}-{_digest(namespace, 5)}" if namespace else "main"
 
 
 @functools.lru_cache(maxsize=1024)
 def key_of(kind: str, namespace: str, name: str) -> str:
-    """Return the database key for the lock or stored value called ``name``.
-
-    The format is ``<kind>.<namespace>.<simplified name>.<hash of name>``. ``kind`` is "queue" for a lock, or "cell" for
-    a stored value.
-    """
+    """Return the key of a document, whose ``kind`` is "queue" or "cell"."""
     return f"{kind}.{space(namespace)}.{_readable(name)}.{_digest(name, 15)}"
 
 
@@ -44,11 +37,9 @@ def parts_prefix(key: str) -> str:
 
 
 def inbox_key(inbox: str) -> str:
-    """Return the database key to which other clients write notifications for one client.
-    ``inbox`` is that client's id.
-    """
+    """Return the key of a client's bell."""
     return f"bell.{inbox}"
 
 
 LAYOUT_KEY = "holdfast"
-"""The database key under which holdfast records the version of its storage format, and the floor of tokens."""
+"""The key of the document that has the store's layout and its floor of tokens."""

@@ -1,10 +1,6 @@
-"""Detects changes in the locks that one client holds or waits for, and in the groups that it watches. No I/O.
+"""Turns the changes of queues into one client's signals, and decides when it reads each queue again. No I/O.
 
-A plain document store sends no notifications. So the client polls the queue of each lock, and compares it
-with what it saw last time.
-
-The first waiter in a queue polls most often. The further back a waiter is, the less often it polls. A long queue
-therefore costs the store hardly more than a short one.
+The further back a waiter is, the less often it polls, so a long queue costs the store hardly more than a short one.
 """
 
 from __future__ import annotations
@@ -20,43 +16,30 @@ from ...model import NEVER_S, ClaimStatus, Signal, State, Turnstile
 from ..common.queue_change import ClaimQueue, QueueEntry
 
 GROWTH = 0.25
-"""A client that waits for a lock polls less and less often. The pause between polls is this fraction of the time since
-it last moved up in the queue.
-"""
+"""The pause between a waiter's polls, as a share of the time since it last moved up."""
 
 WAITING_S = 2.0
-"""The longest pause, in seconds, between polls by the client that is next in line for a lock.
-
-The pause is five times as long if the database can wake waiting clients.
-"""
+"""The longest pause between the polls of the first waiter. It is five times as long if the store can wake it."""
 
 HELD_S = 2.0
-"""How often a lock's holder polls to see whether other clients are waiting, as an interval in seconds.
-
-The holder also finds that out whenever it renews its lease.
-"""
+"""The pause between a holder's polls for waiters."""
 
 FOLLOWED_S = 30.0
-"""The seconds between two polls of a lock's queue if the database pushes changes to the client. Polling is then only a
-safeguard against lost events.
-"""
+"""The pause between polls if the store pushes changes, in case one is lost."""
 
 WATCHED_S = 1.0
-"""How often a client polls the member list of a watched group of processes, as an interval in seconds."""
+"""The pause between the polls of a queue whose members are watched."""
 
 LATE_SHARE = 0.002
 """By how much of its TTL a waiter may ask too late without being signalled. Estimates of one time vary a little."""
 
 HELD_LOOKS_PER_S = 5.0
-"""The maximum number of polls per second that a client makes for all its held locks together."""
+"""The most polls a second for all held locks of a client together."""
 
 
 @dataclass(slots=True)
 class _WatchedClaim:
-    """The last status that was reported to the client about a lock that it holds or waits for.
-
-    ``admitted`` says that the client holds the lock, and ``wanted`` that other clients wait for it.
-    """
+    """What the client has been told about one of its claims."""
 
     admitted: bool
     wanted: bool
@@ -66,78 +49,50 @@ class _WatchedClaim:
 
 @dataclass(slots=True)
 class _Watched:
-    """This client's polling state for the queue of one lock.
-
-    A client polls a queue if it holds the lock, waits for it, or wants to know who joins and leaves.
-    """
+    """A queue that the client has claims in, or whose members it watches."""
 
     turnstile: Turnstile
     follows: bool = False
-    """Whether this client is woken when the client ahead in the queue leaves. That works by blocking on a database
-    advisory lock, such as MySQL's GET_LOCK, that the other client holds.
-    """
+    """Whether the `WakingLine` wakes this client."""
     is_followed: bool = False
-    """Whether the database pushes every change of this lock's queue to this client."""
+    """Whether the store pushes the changes of this queue."""
     places: dict[str, _WatchedClaim] = field(default_factory=dict[str, _WatchedClaim])
     members: tuple[tuple[str, bool], ...] | None = None
-    """The lock's queue as last seen, as pairs of a request's id and whether it is granted. It is kept to detect
-    changes. None if the application has not asked to be told who joins and leaves.
-    """
+    """The id of each claim as last seen, and whether it is admitted. None unless the members are watched."""
     ahead: int = 0
-    """How many other waiters are ahead of this client in the lock's queue."""
+    """How many waiters are ahead of this client's first."""
     moved_at: float = 0.0
-    """When this client's position in the lock's queue last changed, in seconds on the client's own clock."""
     pace_s: float = 0.0
-    """The average number of seconds that this client takes to move up one place in the lock's queue."""
+    """How long this client takes on average to move up one place."""
     look_at: float = NEVER_S
     queue: ClaimQueue | None = None
-    """The queue as this client last saw it."""
 
 
 MOST_EARLY = 256
-"""A notification such as "lock granted" can arrive before the reply to the lock request. A client keeps at most this
-many of these early notifications.
-"""
+"""How many signals a client keeps that arrived before the reply to their claim's `enter`."""
 
 
 class QueueFollower(Protocol):
-    """The interface of objects that watch the queues of locks and notify a client when they change."""
+    """Has the store push the changes of queues."""
 
-    def follow(self, turnstile: Turnstile) -> None:
-        """Subscribe to changes in a lock's queue. ``turnstile`` identifies the lock."""
-        ...
+    def follow(self, turnstile: Turnstile) -> None: ...
 
-    def unfollow(self, turnstile: Turnstile) -> None:
-        """Stop notifying this client of the changes of a lock's queue."""
-        ...
+    def unfollow(self, turnstile: Turnstile) -> None: ...
 
 
 class WakingLine(Protocol):
-    """The interface for waking a lock's waiters one at a time. When a client leaves the lock's queue, the
-    client behind it wakes up.
-    """
+    """Wakes a waiter when the claim ahead of it leaves. See `line.Line`."""
 
-    def join(self, turnstile: Turnstile, claim_id: str, waiters_ahead: int) -> bool:
-        """Arrange for this client to be woken when the client ahead of it leaves a lock's
-        queue. This call does not block.
+    def join(self, turnstile: Turnstile, claim_id: str, waiters_ahead: int) -> bool: ...
 
-        ``turnstile`` identifies the lock, and ``claim_id`` is this client's own entry in its queue.
-        """
-        ...
-
-    def leave(self, claim_id: str) -> None:
-        """Wake the next client that waits for a lock. Call this after the entry ``claim_id`` has been
-        removed from the lock's queue.
-        """
+    def leave(self, claim_id: str) -> None: ...
 
 
 class News:
-    """A poller that generates lock notifications for a document store (such as DynamoDB) that cannot send them itself.
+    """What one client knows of the queues that concern it.
 
-    It decides when the client re-reads the queues of its locks, and notifies the client of any changes.
+    ``woken`` says whether the store can wake waiters. ``nudge(at)`` has `due` called by the time ``at``.
     """
-
-    # `clock` returns the time in seconds, and `random` a number from 0 to 1.
 
     def __init__(
         self,
@@ -150,37 +105,20 @@ class News:
     ) -> None:
         self.deliver: Deliver | None = None
         self.line: WakingLine | None = None
-        """A helper that wakes this client when the client ahead of it leaves a lock's queue. It needs a database with
-        advisory locks, such as MySQL's GET_LOCK. None if it is not used.
-        """
         self.follower: QueueFollower | None = None
-        """A helper that subscribes to changes in the queues of locks. None if the database cannot push changes."""
         self.least_s = 0.001
-        """The shortest pause, in seconds, between two polls of a lock's queue. The client sets it to twice the time
-        that a database request takes.
-        """
+        """The shortest pause between two polls. The client sets it to twice the time of a read."""
         self._clock = clock
         self._random = random
         self._inbox = inbox
-        # Whether the store can wake clients that wait for a lock. If so, they need to poll less often.
         self._woken = woken
-        # A callback that schedules a poll: `nudge(at)` makes the client read the database again by the time `at`.
         self._nudge = nudge
         self._queues: dict[str, _Watched] = {}
-        # Maps the id of each of this client's queue entries to the address of its lock.
         self._address_of: dict[str, str] = {}
-        # A notification, such as "lock granted", can arrive before the reply to the lock request. Such early
-        # notifications are kept here.
         self._early: OrderedDict[Signal, None] = OrderedDict()
 
-    # The following methods keep track of which lock queues and groups this client has to monitor.
-
     def add(self, turnstile: Turnstile, statuses: Mapping[str, ClaimStatus], queue: ClaimQueue | None) -> None:
-        """Start watching this client's entries in the queue of the lock ``turnstile``, to notify
-        the client when they change.
-
-        ``statuses`` maps the id of each entry to its current status, and ``queue`` is the queue as it was last read.
-        """
+        """Begin to signal the changes of this client's claims, whose ``statuses`` are by their ids."""
         new = {id: status for id, status in statuses.items() if status.token and id not in self._address_of}
         if new:
             self._queues.setdefault(turnstile.address, _Watched(turnstile, moved_at=self._clock()))
@@ -200,17 +138,14 @@ class News:
             self._hasten(watched, queue)
 
     def remove(self, turnstile: Turnstile, claim_id: str) -> None:
-        """Stop notifying this client of changes to a lock that it has released."""
+        """Stop signalling the changes of a claim."""
         watched = self._queues.get(turnstile.address)
         if watched is not None:
             self._forget(watched, claim_id)
             self._drop_unused(watched)
 
     def ahead(self, turnstile: Turnstile, claim_id: str) -> str:
-        """Return the id of the request just ahead of the request ``claim_id`` in a lock's queue.
-
-        ``turnstile`` identifies the lock. Return '' if ``claim_id`` is not waiting in that queue.
-        """
+        """Return the id of the claim just ahead of a waiting one, or '' if that does not wait."""
         watched = self._queues.get(turnstile.address)
         queue = None if watched is None else watched.queue
         if queue is None or claim_id not in queue.claims or queue.claims[claim_id].admitted:
@@ -223,15 +158,12 @@ class News:
         self._address_of.pop(claim_id, None)
 
     def watch(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Start to notify this client when others join or leave the queue of the lock ``turnstile``. ``queue`` is the
-        queue's current state, against which changes are detected.
-        """
+        """Begin to signal when the members differ from those of ``queue``."""
         watched = self._queues.setdefault(turnstile.address, _Watched(turnstile))
         watched.members = _members(queue)
         self._plan(watched, queue)
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        """Stop notifying this client when others join or leave the queue of a lock."""
         watched = self._queues.get(turnstile.address)
         if watched is not None:
             watched.members = None
@@ -254,7 +186,6 @@ class News:
         return place is not None and place.admitted
 
     def is_followed(self, turnstile: Turnstile) -> bool:
-        """Return whether the database notifies this client when the given lock changes."""
         watched = self._queues.get(turnstile.address)
         return watched is not None and watched.is_followed
 
@@ -265,30 +196,21 @@ class News:
         self.follower.follow(watched.turnstile)
         return True
 
-    # The following methods decide when each queue is polled next.
-
     def next_at(self) -> float:
-        """Return the earliest time at which one of the lock queues that this client polls is due to be read again."""
+        """Return when the next poll is due."""
         return min((watched.look_at for watched in list(self._queues.values())), default=NEVER_S)
 
     def due(self) -> list[Turnstile]:
-        """Return the locks whose state should now be read from the database again.
-
-        The client polls the locks that it holds or waits for, to learn for example that its turn has come.
-        """
+        """Return the queues that should be read again now."""
         now = self._clock()
         found = [watched for watched in list(self._queues.values()) if watched.look_at <= now]
         for watched in found:
-            # Schedule the next poll now, so that the queue is read again even if this poll fails.
+            # In case this poll fails.
             watched.look_at = now + WAITING_S
         return [watched.turnstile for watched in found if not self._follow(watched)]
 
     def _plan(self, watched: _Watched, queue: ClaimQueue | None) -> None:
-        """Schedule the next poll of a lock that this client holds or waits for.
-
-        ``watched`` is the client's record of that lock, and ``queue`` is the lock's queue as last read. A waiter near
-        the front polls more often than one further back.
-        """
+        """Schedule the next poll of a queue."""
         now, pauses, watched.queue = self._clock(), [NEVER_S], queue
         if watched.members is not None:
             pauses.append(WATCHED_S)
@@ -323,13 +245,8 @@ class News:
             return 5 * WAITING_S
         return min(max(GROWTH * (now - watched.moved_at), watched.pace_s * ahead / 2), WAITING_S * (1 + ahead))
 
-    # The following methods decide which notifications to deliver to the client.
-
     def observe(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Compare a lock's freshly read ``queue`` of holders and waiters with what this client saw before.
-
-        Notify the client of each change that concerns it, such as "you now hold the lock".
-        """
+        """Deliver the signals that follow from a new copy of a queue."""
         watched = self._queues.get(turnstile.address)
         if watched is None:
             return
@@ -371,11 +288,7 @@ class News:
             return
 
     def hear(self, signal: Signal) -> None:
-        """Deliver a notification, such as "lock granted", to the code that waits for it.
-
-        Skip duplicates. For example, this client may learn that it got a lock both by polling
-        and from the previous holder.
-        """
+        """Deliver a signal, unless a poll or another client has brought it before."""
         watched = self._queues.get(self._address_of.get(signal.key, ""))
         place = None if watched is None else watched.places.get(signal.key)
         if place is None:

@@ -1,7 +1,4 @@
-"""A client's cache of the lock queues that it has recently read or written.
-
-With a cached copy, the client can update a lock's queue without reading it first.
-"""
+"""A client's copies of queues, which let it write without reading first."""
 
 from __future__ import annotations
 
@@ -30,29 +27,21 @@ class QueueCache:
         self._queues: OrderedDict[str, Known[QueueState]] = OrderedDict()
 
     def get(self, key: str) -> Known[QueueState] | None:
-        """Return the cached copy of a document, or None if there is none."""
         return self._queues.get(key)
 
     def state(self, key: str) -> QueueState | None:
-        """Return the content of a cached document, or None if it is not cached or does not exist."""
         known = self._queues.get(key)
         return None if known is None else known.state
 
     def queue(self, key: str) -> ClaimQueue | None:
-        """Return the cached lock queue for ``key``. Return None if nothing is cached, or if nobody
-        holds or waits for the lock.
-        """
+        """Return a cached queue, or None if it is unknown or empty."""
         state = self.state(key)
         return None if state is None else state.queue
 
     def keep(self, key: str, known: Known[QueueState]) -> Known[QueueState]:
-        """Cache ``known``, a copy of a lock's queue, under ``key``, unless a newer copy is already cached.
-
-        Return the copy that is now cached.
-        """
+        """Cache a copy unless a newer one is there, and return the one that is cached now."""
         before = self._queues.get(key)
         if before is not None and before.is_newer_than(known):
-            # Another thread has already cached a newer state, so keep that one.
             known = before
         self._queues[key] = known
         with contextlib.suppress(KeyError):  # Another thread may have just evicted this key from the cache.
@@ -71,5 +60,4 @@ class QueueCache:
                 del self._queues[key]
 
     def forget(self, key: str) -> None:
-        """Remove the database record ``key`` from this cache, after it was deleted from the database."""
         self._queues.pop(key, None)

@@ -1,8 +1,4 @@
-"""Defines the instructions that a lock operation can yield to the code that runs it.
-
-Each operation is a generator that does no I/O itself. It yields an instruction to call the database, to sleep, or to
-wait for another operation of the same client.
-"""
+"""The steps that an operation yields to its link: call the store, pause, or wait for another operation."""
 
 from __future__ import annotations
 
@@ -26,8 +22,6 @@ class Call(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """A request to sleep for ``pause_s`` seconds."""
-
     pause_s: float
 
 
@@ -63,11 +57,6 @@ class Wait(NamedTuple):
 Step = Call | Pause | Wait
 
 Steps = Generator[Step, Any, T]
-"""A database operation, written as a generator. It yields instructions such as "call the database" or "sleep", receives
-their results, and finally returns a ``T``.
-"""
 
 Ask = Callable[..., Steps[Any]]
-"""A function through which a generator calls the database, as in ``yield from ask("read", key)``. It takes the name of
-a `DocumentStore` method, and that method's arguments.
-"""
+"""Calls a method of the `DocumentStore`, as in ``yield from ask("read", key)``."""

@@ -1,9 +1,5 @@
-"""The interface through which holdfast keeps its locks in a database: read, write, delete and list small documents.
+"""The interface through which holdfast keeps its locks in a database that can compare and swap.
 
-The database must support compare-and-swap: a write or deletion succeeds only if the document is unchanged since it was
-read. Nearly every database and object store can do that.
-
-To add a database, subclass `DocumentStore`, implement those four methods, and pass an instance to `holdfast.connect`.
 The guide is docs/stores.md, and `holdfast.testing.contract` has the tests that every store must pass.
 """
 
@@ -48,42 +44,29 @@ class DocumentWatch(ABC):
 
     @abstractmethod
     def follow(self, key: str) -> None:
-        """Subscribe to the database record ``key``: report its current content to this watch's
-        callback, and then each change.
+        """Report the current content of the document ``key``, and then each change.
 
-        After a reconnect, an implementation must report the current content again. It does no harm to
-        report older versions as well.
+        After a reconnect, report the current content again. It does no harm to report older versions as well.
         """
 
     @abstractmethod
     def unfollow(self, key: str) -> None:
-        """Stop reporting changes to the document ``key``. Changes that are already on their
-        way may still be reported.
-        """
+        """Stop reporting a document's changes. Those that are on their way may still be reported."""
 
     @abstractmethod
     def close(self) -> None:
-        """Close the watch, so that no more changes to documents are reported."""
+        """Stop reporting changes."""
 
 
 class AdvisoryLocks(ABC):
-    """An interface for using a database's advisory locks, such as MySQL's GET_LOCK, over one connection.
+    """One connection for a database's advisory locks, such as MySQL's GET_LOCK, which end with it.
 
-    The database releases the locks when the connection ends. Only one thread at a time uses an instance.
-
-    Implementations should raise `holdfast.Unavailable` if a request was certainly not executed. After a
-    connection error or timeout, raise `holdfast.OutcomeUnknown` or `OSError`. Raise `Throttled` if the database
-    asks clients to slow down.
+    Only one thread at a time uses an instance. It reports failures as a `DocumentStore` does.
     """
 
     @abstractmethod
     def wait(self, mine: str, ahead: str, timeout_s: float) -> None:
-        """Acquire the advisory lock named ``mine``, then block until the advisory lock named ``ahead`` is free. After
-        ``timeout_s`` seconds, stop waiting and return normally.
-
-        Waiting clients form a chain this way: each one wakes up when the client before it
-        releases its own advisory lock.
-        """
+        """Acquire the advisory lock ``mine``, and block until ``ahead`` is free or ``timeout_s`` seconds are over."""
 
     @abstractmethod
     def release(self, timeout_s: float) -> None:
@@ -117,21 +100,14 @@ class DocumentStore(ABC):
     name: str = "document"
     """The name of the kind of store, for messages, such as ``mysql``."""
     scope: Scope = "fleet"
-    """Who can share the store: the threads of one "process", the processes of one
-    "machine", or a "fleet" of machines.
-    """
+    """Who can share the store: one "process", one "machine", or a "fleet" of machines."""
     most_bytes: int = 1_000_000
     """The maximum size of one document, in bytes."""
     write_every_s: float = 0.0
     """How many seconds must pass between two writes of one document. Some object stores allow one write a second."""
 
     is_reentrant: bool = False
-    """Whether a signal handler may safely call this store while the interrupted code is in the middle of another call
-    to it. Few client libraries allow that.
-
-    If this is False, holdfast moves the main thread's calls to a separate thread, where signal
-    handlers cannot interrupt them.
-    """
+    """Whether a signal handler may call the store during another call. If not, the main thread's calls use a thread."""
 
     access: ServerAccess | None = None
     """The store's hosts, and how secure the connection is, for `holdfast doctor`. None if there is no network."""
@@ -151,11 +127,7 @@ class DocumentStore(ABC):
 
     @abstractmethod
     def read(self, key: str, timeout_s: float) -> Document | None:
-        """Read the document ``key`` from the database. Return None if it does not exist.
-
-        The read must be strongly consistent: an implementation must never return an outdated
-        copy from a cache or replica.
-        """
+        """Return the document ``key``, or None. It must never be an outdated copy from a cache or replica."""
 
     @abstractmethod
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
@@ -196,13 +168,10 @@ class DocumentStore(ABC):
         return None
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch | None:
-        """Return a new subscription to changes in the database, or None if the database cannot push changes.
+        """Return a new subscription to changes, or None if the database cannot push them.
 
-        From its own thread, the subscription calls ``report`` with a document's key and new content. The content is
-        None if the document was deleted.
-
-        Implementing this method is optional. It saves clients most of their polling, and lets them detect a crashed
-        lock holder sooner. The alternative is to implement `wait`, which blocks until a single document changes.
+        From its own thread, it calls ``report`` with a document's key and new content, which is None after a deletion.
+        This optional method saves most polling, and lets clients notice a dead holder sooner.
         """
         return None
 
@@ -220,22 +189,11 @@ class DocumentStore(ABC):
         raise NotImplementedError
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks | None:
-        """Return a new database connection for advisory locks, such as MySQL's GET_LOCK, or
-        None if the database has none.
-
-        Holdfast uses advisory locks only as wake-up signals: one client blocks on such a lock until
-        another client releases it.
-
-        Implementing this method is optional, and an alternative to implementing `wait`.
-        """
+        """Return a new connection for advisory locks, or None. This optional method only serves to wake waiters."""
         return None
 
     def settings(self, timeout_s: float) -> Mapping[str, str]:
-        """Return the database's configuration settings that matter for locks, under the names that the database uses.
-
-        Implementing this method is optional. The command `holdfast doctor` prints the settings, and warns about values
-        that it knows to be unsafe. Its rules are in ``doctor/document.py``.
-        """
+        """Return the database's settings that matter for locks, under its own names, for `holdfast doctor`."""
         return {}
 
     def close(self) -> None:  # noqa: B027

@@ -13,10 +13,7 @@ from ..store import Document, DocumentStore, DocumentWatch
 
 
 class MemoryStore(DocumentStore):
-    """A `DocumentStore` (versioned text documents, stored by key) that keeps its data in this process's memory."""
-
-    # The arguments `tells_time`, `waits` and `watches` switch the optional methods `time`, `wait` and `watch` on or
-    # off, so that tests can cover stores with and without each of them.
+    """A store in memory. ``tells_time``, ``waits`` and ``watches`` switch its optional methods on or off."""
 
     name = "memory-store"
     is_reentrant = True
@@ -82,8 +79,6 @@ class MemoryStore(DocumentStore):
 
 
 class _MemoryWatch(DocumentWatch):
-    """A watch on the in-memory document store, which reports changed documents from a background thread."""
-
     def __init__(self, documents: dict[str, Document], report: Callable[[str, Document | None], None]) -> None:
         self.changes: ThreadQueue[str | None] = ThreadQueue()
         self.closed = False
