@@ -47,6 +47,20 @@ def test_a_lock_is_acquired_in_a_new_store_whose_writes_take_three_seconds() -> 
     assert SlowStore().enter(40.0) is State.ADMITTED
 
 
+def test_one_lost_read_late_in_a_slow_operation_does_not_end_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = SlowStore()
+
+    def read(key: str, timeout_s: float) -> Document | None:
+        if key.startswith("queue."):
+            monkeypatch.undo()
+            store.client.now += timeout_s
+            raise TimeoutError("timed out")
+        return SlowStore.read(store, key, timeout_s)
+
+    monkeypatch.setattr(store, "read", read)
+    assert store.enter(60.0) is State.ADMITTED
+
+
 @pytest.mark.parametrize(("write_s", "timeout_s", "most_s"), [(3.0, 7.0, 7.0), (1000.0, NEVER_S, 7.5)])
 def test_a_slow_store_does_not_outlast_the_timeout_nor_a_hanging_one_the_patience(
     write_s: float, timeout_s: float, most_s: float

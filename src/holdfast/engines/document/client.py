@@ -173,7 +173,7 @@ class DocumentClient:
         return queue is not None and any(entry.claim.inbox != self.inbox for entry in queue.claims.values())
 
     def page(self, after: str, most: int, until: Deadline) -> Steps[tuple[list[Listed], str]]:
-        """Read up to ``most`` queues after the key ``after``. Return those in use, and the last key or '' at the end."""
+        """Read up to ``most`` queues after the key ``after``. Return those in use, and the last key or ''."""
         yield from self._documents.prepare(until)
         timing = self._documents.timing
         keys: Sequence[str] = yield from self._documents.ask(until, "list", self._prefix, after)

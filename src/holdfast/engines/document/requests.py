@@ -31,8 +31,8 @@ class Deadline:
         self.is_failing = False
         """Whether a request has failed since the last write that was answered. Reads then prove nothing."""
         self.resends = True
-        """Whether a write that times out may be sent again, instead of being reported at once."""
-        self._clock = clock
+        """Whether a request that times out may be sent again, instead of being reported at once."""
+        self._clock, self._began = clock, now
         self._at = now + timeout_s
         self._limit = max(self._at, min(limit, now + LONGEST * timeout_s))
 
@@ -40,11 +40,22 @@ class Deadline:
     def left_s(self) -> float:
         return self._at - self._clock()
 
+    @property
+    def age_s(self) -> float:
+        return self._clock() - self._began
+
     def extend(self, share: float = 1.0) -> bool:
         """Leave ``share`` of the timeout from now on, as far as the limit allows. Return whether that is more."""
         before = self._at
         self._at = max(before, min(self._limit, self._clock() + share * self.timeout_s))
         return self._at > before
+
+    def second_chance(self, share: float) -> bool:
+        """Extend the deadline if a request has just run into it and may be sent again. Return whether it may."""
+        if not self.resends or self.left_s > self.timeout_s / 10 or not self.extend(share):
+            return False
+        self.is_failing = False
+        return True
 
     def pause(self, pause_s: float, share: float = 0.5) -> Pause:
         """Return a pause that takes at most ``share`` of the time left, so that a request can follow it."""
@@ -77,25 +88,29 @@ class Requests:
         """Call ``method`` of the store, and return its reply.
 
         A write gets twice the timeout if the last one was slow. If it times out while the store answers reads, it is
-        sent once more with that much.
+        sent once more with that much. Late in an operation, when its caller may no longer retry, any request that times
+        out is sent once more.
         """
         is_write = method in ("write", "delete")
-        is_slow = is_write and self.write_s > until.timeout_s / 2
-        if is_slow:
+        if is_write and self.write_s > until.timeout_s / 2:
             until.extend(2)
+        is_late = until.age_s > until.timeout_s / 2
         try:
             return (yield from self._send(until, method, args))
         except OutcomeUnknown as unknown:
             self.unanswered_at = self._clock()
-            if not (is_write and until.resends) or until.left_s > until.timeout_s / 10 or not until.extend(0.5):
+            if not (is_write and until.second_chance(1.0 if is_late else 0.5)):
                 raise
-            until.is_failing = False
             try:
                 yield from self._send(until, "read", args[:1])
                 until.extend(2)
                 return (yield from self._send(until, method, args))
             except Unavailable as error:
                 raise unknown from error
+        except Unavailable:
+            if not (is_late and until.second_chance(1.0)):
+                raise
+        return (yield from self._send(until, method, args))
 
     def _send(self, until: Deadline, method: str, args: tuple[Any, ...]) -> Steps[Any]:
         kind, is_write = (method, *args[:1]), method in ("write", "delete")
