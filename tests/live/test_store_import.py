@@ -244,6 +244,19 @@ def test_a_deletion_of_all_imported_keys_has_to_be_confirmed(
     assert (run(empty, "--yes").exit_code, store.keys()) == (0, [])
 
 
+@pytest.mark.parametrize(("left", "stops"), [(1, True), (9, True), (10, False)])
+def test_a_script_stops_before_it_deletes_more_than_three_quarters_of_the_imported_keys(
+    old: Any, server: RedisServer, nodes: list[str], store: holdfast.ShardedStore, left: int, stops: bool
+) -> None:
+    arguments = ["new", server.url, "--delete", *(f"--node={node}" for node in nodes), "--engine=memory://"]
+    old.mset({f"k{number}": b"v" for number in range(40)})
+    assert CliRunner().invoke(store_data.import_, arguments).exit_code == 0
+    old.delete(*(f"k{number}" for number in range(left, 40)))
+    old.set("foreign", b"v")
+    result = CliRunner().invoke(store_data.import_, arguments)
+    assert (isinstance(result.exception, Misuse), store.count()) == (stops, 40 if stops else left + 1)
+
+
 def test_a_source_that_is_emptied_during_the_import_is_noticed(
     old: Any, store: holdfast.ShardedStore, source: RedisSource
 ) -> None:

@@ -154,7 +154,7 @@ class Orders:
             case 13:
                 return DropHints(pick(("x", "ü y")), self.stamped())
             case 14:
-                return DropRecords(origin, self.stamped(), pick(("", "", self.life())))
+                return DropRecords(origin, self.stamped(), pick(("", "", self.life())), pick((False, True)))
             case 15:
                 return TakeTurn(pick(self.keys), pick((1, 2, 3)), HOUR_MS, HOUR_MS)
             case 16:

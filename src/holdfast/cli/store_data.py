@@ -38,6 +38,9 @@ WITHIN_S = 30.0
 REDIS = ("redis", "rediss", "valkey", "valkeys", "unix")
 """The schemes of URLs from which data can be imported."""
 
+FEW = 10
+"""Of so few keys, the share that is gone says nothing about the source."""
+
 PROGRESS_S = 1.0
 """How often the progress of an import is printed."""
 
@@ -161,7 +164,7 @@ def import_(
     still changing at the end.
 
     If --delete would remove most imported keys, as with an empty or mistyped source, the command asks first. Without a
-    terminal it goes on if the source has any of them, and otherwise changes nothing and exits with 2.
+    terminal it changes nothing and exits with 2 if that is all of them, or more than 10 and over three quarters.
     """
     if "://" in source or source.startswith(("file:", "env:")):
         url = read_url(source)
@@ -252,10 +255,10 @@ def _confirm_deletion(url: SecretUrl, gone: int, imported: int) -> bool:
     lacks = f"the source {url} lacks {gone:,} of the {imported:,} keys that were imported into the store"
     if at_a_terminal():
         return click.confirm(printable(f"{lacks}. Delete them from the store?"), abort=True, err=True)
-    if gone == imported:
+    if gone == imported or gone > max(FEW, imported * 3 // 4):
         raise Misuse(
             f"nothing was deleted, since {lacks}: check the URL and the number of its database, or give --yes to "
-            "delete them all"
+            "delete them"
         )
     return False
 

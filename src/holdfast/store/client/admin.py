@@ -139,8 +139,6 @@ class StoreAdmin:
             return self._map
         return drive(map_cell.load(self._client.session, self._name))
 
-    # The following methods plan and carry out changes to the store's list of nodes.
-
     @hide_variables
     def plan(
         self,
@@ -223,8 +221,6 @@ class StoreAdmin:
             checked = drive(check_servers(access, present, {name: changed.servers[name] for name in urls}))
             store(changed)
             drive(adopt_servers(access, changed, checked))
-
-    # The following methods monitor and repair the servers of the key-value store.
 
     @hide_variables
     def mark_restored(self, node: str, url: str | None = None) -> None:

@@ -290,7 +290,11 @@ class ShardedStore(AsyncStoreBase):
         return await bulk.async_restore(running, items, CopyRules(replace, revive, dry_run))
 
     async def clear(self) -> None:
-        """Delete all keys of the store that exist when this call begins."""
+        """Delete all keys of the store that exist when this call begins.
+
+        If a node's memory is nearly full and all nodes answer, this takes three seconds longer, and purges the
+        tombstones too.
+        """
         running = await self._open_for_scan()
         await bulk.delete_all(running)
 

@@ -77,9 +77,6 @@ class AsyncRunningStore(StoreClientState):
             self._subscriber = self._subscriber or AsyncInvalidationSubscriber(self.servers, self.cache)
             self._subscriber.start()
 
-    # The following methods implement `StoreAccess`, through which repair and rebalancing code reaches the
-    # servers of the key-value store.
-
     async def execute(self, operation: Operation[T]) -> T:
         """Run one maintenance task, such as a health check of the Redis servers, and return its result.
 

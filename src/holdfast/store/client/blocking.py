@@ -290,7 +290,11 @@ class ShardedStore(StoreBase):
         return drive(bulk.restore(running, items, CopyRules(replace, revive, dry_run)))
 
     def clear(self) -> None:
-        """Delete all keys of the store that exist when this call begins."""
+        """Delete all keys of the store that exist when this call begins.
+
+        If a node's memory is nearly full and all nodes answer, this takes three seconds longer, and purges the
+        tombstones too.
+        """
         running = self._open_for_scan()
         drive(bulk.delete_all(running))
 

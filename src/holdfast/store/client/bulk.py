@@ -6,21 +6,20 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterable, Callable, Iterable, Sequence
-from typing import Any, NamedTuple, Protocol, TypeGuard, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeGuard
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable, shown
 from ..data import validation
 from ..data.cache import ValueCache
-from ..data.requests import Operation, ScanRecords, ScanReply
+from ..data.requests import ScanRecords, ScanReply
+from ..maintenance.access import StoreAccess
 from ..maintenance.repair import FIRST_VALUES, next_count
+from ..maintenance.room import make_room
 from ..maintenance.sending import checked
-from ..protocol.background import StoreClient
 from ..protocol.copies import KEPT, SAME, WRITTEN, CopyRules
 from ..protocol.register import RegisterProtocol, WriteItem
 from .node_time import NodeTime
 from .scan import PAGE, KeyPage, KeyScan, ask
-
-T = TypeVar("T")
 
 STEP_S = 10.0
 """The timeout, in seconds, for reading or writing one batch of keys in a bulk operation, such as an export."""
@@ -73,26 +72,12 @@ def added(one: Restored, other: Restored) -> Restored:
     return Restored(*map(sum, zip(one, other, strict=True)))
 
 
-class BulkAccess(StoreClient, Protocol):
+class BulkAccess(StoreAccess, Protocol):
     """The interface that bulk operations, such as export and import, need from a client of the key-value store."""
 
     registers: RegisterProtocol
     time: NodeTime
     cache: ValueCache | None
-
-    def now(self) -> float:
-        """Return the monotonic time in seconds."""
-        ...
-
-    async def execute(self, operation: Operation[T]) -> T:
-        """Run ``operation``, a generator of requests to the key-value store's servers. Send each request, feed the
-        replies back, and return the generator's result.
-        """
-        ...
-
-    async def sleep(self, delay_s: float) -> None:
-        """Wait for ``delay_s`` seconds, or until this client is closed."""
-        ...
 
 
 async def next_page(store: BulkAccess, scan: KeyScan) -> KeyPage:
@@ -146,6 +131,7 @@ async def delete_all(store: BulkAccess) -> None:
         raise silent[0]
     if store.cache is not None:
         store.cache.clear()
+    await make_room(store)
 
 
 class Export:

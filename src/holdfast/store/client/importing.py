@@ -74,7 +74,7 @@ def import_redis(
     - ``told``: a callback for progress reports.
     - ``confirm``: called before anything is written if ``delete`` would remove most imported keys, with their number
       and that of all imported keys. It raises to stop the import. Unless it returns True, it is called again before
-      the deletion if the source has lost all those keys by then.
+      the deletion if it would remove most of them then.
     """
     agreed = not delete or dry_run
     if confirm is not None and not agreed:
@@ -98,8 +98,8 @@ def import_redis(
             break
     deleted = 0
     if confirm is not None and not agreed:
-        gone, imported = _count_gone(store, source, until_one_stays=True)
-        if 0 < gone == imported:
+        gone, imported = _count_gone(store, source)
+        if 2 * gone > imported:
             confirm(gone, imported)
     if delete:
         running = store._open()  # pyright: ignore[reportPrivateUsage]
@@ -107,11 +107,11 @@ def import_redis(
     return ImportReport(first or done, done, left_out, deleted)
 
 
-def _count_gone(store: ShardedStore, source: RedisSource, *, until_one_stays: bool = False) -> tuple[int, int]:
-    """Return how many of the store's imported keys ``source`` lacks, and how many were looked up."""
+def _count_gone(store: ShardedStore, source: RedisSource) -> tuple[int, int]:
+    """Return how many of the store's imported keys ``source`` lacks, and how many there are."""
     running = store._open()  # pyright: ignore[reportPrivateUsage]
     scan, gone, imported = KeyScan(running, source.prefix, copied=True), 0, 0
-    while not scan.done and not (until_one_stays and gone < imported):
+    while not scan.done:
         keys = [key for _, key in drive(next_page(running, scan)).keys]
         gone, imported = gone + len(source.missing(keys)), imported + len(keys)
     return gone, imported

@@ -101,9 +101,6 @@ class RunningStore(StoreClientState):
             self._subscriber = self._subscriber or InvalidationSubscriber(self.servers, self.cache)
             self._subscriber.start()
 
-    # The following methods implement `StoreAccess`, the interface through which background repair and data
-    # migration reach the servers.
-
     async def execute(self, operation: Operation[T]) -> T:
         """Send the requests of ``operation``, such as a health check, to the servers of the key-value store. Return its
         result. The timeout for background work applies.
@@ -142,8 +139,6 @@ class RunningStore(StoreClientState):
             except HoldfastError as error:
                 log.info("store %s: the new list of its nodes cannot be loaded now: %s", self.map.name, error)
         return self.map
-
-    # The following methods run in the store's background threads.
 
     def _maintain(self) -> None:
         try:

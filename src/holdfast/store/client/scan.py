@@ -117,8 +117,6 @@ class KeyScan:
                 keys.append(key)
         return keys
 
-    # The following methods choose which replicas to read when listing all keys of the key-value store.
-
     def _plan(self, partitions: Iterable[int]) -> None:
         map, health = self._map, self._context.health
         needed = map.covering
@@ -162,8 +160,6 @@ class KeyScan:
             if not any(name in names for names in map.sets(partition))
         )
         return self._again(moved) if moved else moved
-
-    # The following methods fetch pages of keys from the servers, and check the replies.
 
     def _read(self, name: str) -> Operation[ScanReply]:
         """Fetch the next page of this key scan from the server called ``name``."""

@@ -16,7 +16,7 @@ from ...errors import Unavailable
 from .map import StoreMap
 from .marker import EMPTY, unpack
 from .record import GRACE_MS
-from .requests import Answers, Operation, ProbeNode, ProbeReply, Round
+from .requests import Answers, Operation, ProbeNode, ProbeReply, Round, all_answered
 
 JUDGED_S = 2.0
 """For how many seconds the result of a probe stands."""
@@ -61,10 +61,6 @@ def clock_trouble(name: str, replies: Mapping[str, ProbeReply]) -> str:
         return ""
     how = "ahead of" if ahead_ms > 0 else "behind"
     return f"has a clock that is {abs(ahead_ms) / 60_000:,.0f} minutes {how} those of the other nodes: set it right"
-
-
-def _all_answered(count: int, answers: Answers) -> bool:
-    return len(answers) >= count
 
 
 class _Verdict(NamedTuple):
@@ -124,7 +120,7 @@ class NodeAges:
         outdated = self._judged()
         if outdated is None:
             probes = dict.fromkeys(map.servers, (ProbeNode(map.origin, settings=False),))
-            answers: Answers = yield Round(probes, partial(_all_answered, len(probes)), within_s)
+            answers: Answers = yield Round(probes, partial(all_answered, len(probes)), within_s)
             replies = {name: answer[0] for name, answer in answers.items() if not isinstance(answer, Exception)}
             # A suspect that has been emptied or refilled meanwhile gave its answer before that.
             outdated = self.learn(map, replies) | (suspects - self.lagging)

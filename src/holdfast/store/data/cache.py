@@ -53,8 +53,6 @@ class ValueCache:
         self._reporting: set[str] = set()  # the servers that currently send cache invalidation messages
         self._lock = threading.RLock()  # a signal handler may use the store, so the lock must be reentrant
 
-    # The following methods are used when the application reads a key.
-
     def get(self, key: bytes, now_ms: int) -> bytes | None:
         """Return the cached value of a key, or None if there is none."""
         cached = self._values.get(key)
@@ -100,8 +98,6 @@ class ValueCache:
             self._values[key] = CachedValue(record.value, self._now() + self._most_s, record.expires_ms)
             if len(self._values) > self._most:
                 del self._values[next(iter(self._values))]
-
-    # The following methods invalidate cached values.
 
     def drop(self, keys: Iterable[bytes]) -> None:
         """Invalidate the locally cached values of ``keys``, because these keys have been written."""

@@ -275,8 +275,6 @@ class StoreMap:
         after = None if self.after is None else changed(self.after)
         return replace(self, epoch=epoch, nodes=changed(self.nodes), after=after)
 
-    # The following methods convert the list of the store's servers to and from the JSON in which it is stored.
-
     def to_bytes(self) -> bytes:
         """Return the list of the store's servers as JSON."""
         data: dict[str, Any] = {

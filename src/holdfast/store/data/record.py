@@ -1,6 +1,6 @@
 """The record that a server of the replicated store keeps for each key, and the rules for accepting a write. No I/O.
 
-The Redis scripts in `node.scripts` follow the same rules and read the same bytes.
+The Redis scripts in `node` follow the same rules and read the same bytes.
 
 Every write has a version, a `WriteStamp`, and the highest version wins. A version is three
 numbers, compared in this order:
@@ -53,7 +53,7 @@ FREED_AFTER_MS = 1000
 """How long an expired value stays whole, since the clients' estimates of the nodes' time differ a little."""
 
 SMALL_BYTES = 192
-"""The size up to which an expired record stays whole. Listing it for removal would cost about as much as it frees."""
+"""The size up to which an expired record stays whole until its node is full. Listing it would cost what it frees."""
 
 MOST = 2**53 - 1
 """The upper limit for each number in a write's version. Redis Lua scripts use doubles, which cannot
@@ -161,12 +161,14 @@ class Record(NamedTuple):
         is_held = self.expires_ms > 0 and now_ms - compared_ms <= GRACE_MS // 2
         return max(self.expires_ms, now_ms) + GRACE_MS + (HELD_MS if is_held else 0)
 
-    def freed_at_ms(self, now_ms: int) -> int:
+    def freed_at_ms(self, now_ms: int, sent_ms: int) -> int:
         """Return when a node whose clock shows ``now_ms`` may replace this expiring value by a tombstone.
 
-        The lifetime is counted from the stamp's time, so a node whose clock is ahead drops no value early.
+        The lifetime is counted from the sender's time or the stamp's, so a node whose clock is ahead frees nothing
+        early.
         """
-        return self.expires_ms + max(0, min(GRACE_MS, now_ms - self.stamp.counter // 1000)) + FREED_AFTER_MS
+        ahead_ms = now_ms - max(sent_ms, self.stamp.counter // 1000)
+        return self.expires_ms + max(0, min(GRACE_MS, ahead_ms)) + FREED_AFTER_MS
 
     def is_overdue(self, now_ms: int) -> bool:
         """Return whether this record expired at least `GRACE_MS` before ``now_ms``, so that
@@ -281,8 +283,6 @@ def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteS
     """
     return max(least, *[record.highest for record in records])
 
-
-# The following constants and functions define when a node of the store accepts a write.
 
 KEPT = "kept"
 """The outcome of a write that the server has stored. A repeat of the same write gets this outcome too."""

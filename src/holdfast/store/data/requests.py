@@ -1,7 +1,6 @@
 """The messages between a client of the replicated store and the store's servers: requests and their replies. No I/O.
 
-A `Round` is a batch of requests that is sent to several servers at once. On a Redis server, the Lua scripts in
-`node.scripts` execute the requests. The module `node.node` does the same job in Python.
+A `Round` is a batch of requests that is sent to several servers at once. The package `node` executes them.
 """
 
 from __future__ import annotations
@@ -17,17 +16,10 @@ T = TypeVar("T")
 
 
 class RequestOrigin(NamedTuple):
-    """A request header with the ID of the client's key-value store, and the version (``epoch``) of
-    the client's configuration.
-
-    With it, a server can reject clients that have reached the wrong store, or whose configuration is outdated.
-    """
+    """The ID of the client's store and the epoch of its map, by which a node refuses wrong or outdated clients."""
 
     store: str
     epoch: int
-
-
-# The following classes are the requests that read and write stored values, and their replies.
 
 
 class ReadRecords(NamedTuple):
@@ -40,9 +32,7 @@ class ReadRecords(NamedTuple):
 class RecordsReply(NamedTuple):
     """The reply of a server to a request for the values of some keys."""
 
-    # `marker` is the encoded status record that each node keeps about itself, such as whether its data is complete. It
-    # is None if the node is new or has lost its data.
-
+    # The packed `NodeMarker`, or None if the node is new or has lost its data.
     marker: bytes | None
     records: Sequence[Record]
 
@@ -60,9 +50,6 @@ class ReadValues(NamedTuple):
 class ValuesReply(NamedTuple):
     """A server's reply to a read of many keys, with the stored records still as raw bytes."""
 
-    # A serialized `NodeMarker`, which says which store the server belongs to and whether it is missing any data. None
-    # if the server is new or has lost its data.
-
     marker: bytes | None
     records: Sequence[bytes | None]
 
@@ -70,24 +57,21 @@ class ValuesReply(NamedTuple):
 class WriteRecords(NamedTuple):
     """A request to a server to write the values of some keys."""
 
-    # The ID of the key-value store to write to, and the version of the sender's configuration.
     origin: RequestOrigin
     # The keys and values to write. A client may send none, just to tell the server about a new configuration version.
     records: Sequence[tuple[RecordKey, Record]]
     # In a cache, a value that expires needs a tombstone only while the record that it replaces could live elsewhere.
     # Redis nodes then purge it sooner.
     is_cache: bool = False
+    # The sender's time, from which a node learns how far its own clock is ahead.
+    now_ms: int = 0
 
 
 class WriteReply(NamedTuple):
     """The reply of a server to a request to write values: which of them it has stored."""
 
-    # The state of the replying server: SERVING (up to date), BEHIND (missed writes) or EMPTY (lost its data).
     state: str
-    # The outcome for each key in the write request:
-    # - `KEPT`: success. The server stored the value.
-    # - `NEWER`: success, as if the value had been stored and then overwritten. A later write arrived first.
-    # - `FENCED`: failure. A client has set a minimum version for the key, and this write is below it.
+    # `KEPT`, `NEWER` or `FENCED` for each key.
     outcomes: Sequence[str]
     # This has one entry per key: None if the value was stored, or else the highest version that the server has for the
     # key. A retry must exceed that version.
@@ -95,9 +79,7 @@ class WriteReply(NamedTuple):
 
 
 class RaiseFence(NamedTuple):
-    """A request that tells a server of the key-value store to refuse outdated writes to ``key`` from now on. ``fence``
-    is the lowest version number that a write may have.
-    """
+    """A request to refuse writes to ``key`` below ``fence`` from now on."""
 
     origin: RequestOrigin
     key: RecordKey
@@ -105,14 +87,10 @@ class RaiseFence(NamedTuple):
 
 
 class FenceReply(NamedTuple):
-    """A server's reply to a request to set a minimum version for future writes of a key.
-
-    The reply says whether the server agreed, and includes its current record of the key.
-    """
+    """The reply to `RaiseFence`."""
 
     state: str
-    # The server's answer to a Paxos prepare request. `KEPT` is a promise to reject older proposals. `FENCED` is a
-    # refusal, because the server has already seen a newer proposal.
+    # `KEPT` for a promise, or `FENCED` if the node has a higher stamp or fence.
     outcome: str
     # The value and version that the server has for the key. A server that refuses the request leaves out the value.
     record: Record
@@ -152,10 +130,7 @@ class EndTurn(NamedTuple):
 
 
 class StoreHints(NamedTuple):
-    """A request to a server to keep writes for another server that is unavailable, and to deliver them later."""
-
-    # The server replies with the number of writes that it has kept. That may be fewer than were sent, since it
-    # keeps only a limited number.
+    """A request to keep hints for ``node``. The reply is how many there was room for."""
 
     origin: RequestOrigin
     node: str
@@ -163,33 +138,28 @@ class StoreHints(NamedTuple):
 
 
 MOST_HINTS = 10_000
-"""The maximum number of writes that a server holds for later delivery to one unavailable server (hinted handoff). Any
-further missed writes are restored by replica repair.
-"""
-
-
-# The following requests and replies are used to check and repair the nodes of a store.
+"""How many hints a node keeps for one other node. A repair brings the rest."""
 
 
 class ProbeNode(NamedTuple):
-    """A health probe for one server of a store. It asks for the server's state, such as whether it has all its data."""
+    """A request for a node's state."""
 
     origin: RequestOrigin
-    # Whether this health check also asks Redis for its eviction policy. Asking makes the check
-    # twice as costly for Redis.
+    # Whether to ask Redis for its memory settings too, which doubles the cost.
     settings: bool = True
+    # A full Redis node frees the small values that have expired by this time of the sender, and by its own.
+    now_ms: int = 0
+
+
+OUT_OF_MEMORY = "OOM"
+"""The code of a full server's error. Such a server still deletes, and changes its marker."""
 
 
 class ProbeReply(NamedTuple):
-    """A store server's reply to a health probe, which shows for example whether it has all
-    its data and accepts writes.
-    """
+    """The reply to `ProbeNode`."""
 
-    # The server's status as raw bytes: which key-value store it belongs to, and whether it is missing data. None if the
-    # server is new or was wiped.
     marker: bytes | None
-    # This server may be holding writes that other servers missed, to be delivered later (hinted handoff). These are the
-    # names of those other servers.
+    # The nodes for which this one has hints.
     hinted: Sequence[str]
     # The time on the server's clock.
     now_ms: int
@@ -208,6 +178,8 @@ class ProbeReply(NamedTuple):
     process: str = ""
     # The beats that the node keeps, by the name of their node: its own, and copies of some others.
     beats: Mapping[str, NodeBeat] = MappingProxyType({})
+    # Whether a Redis server that evicts nothing has used nine tenths of its memory. It needs `ProbeNode.settings`.
+    is_tight: bool = False
 
 
 class KeepBeats(NamedTuple):
@@ -220,39 +192,23 @@ class KeepBeats(NamedTuple):
 
 
 class JoinStore(NamedTuple):
-    """A request that makes the receiving server a member of a replicated key-value store.
-
-    The request is meant for a new server, or for one that may have lost data in a restart. Any other server ignores it.
-    """
+    """A request to write the marker of a node that is new, or may have lost data in a restart. Others ignore it."""
 
     origin: RequestOrigin
-    # The state in which the server starts: EMPTY if it has to wait for its data, or else SERVING.
     state: str
     incarnation: str
 
 
 class ChangeState(NamedTuple):
-    """A request that sets the state of a server in the key-value store, for example from "waiting for data" to "up to
-    date". The server replies True if it has set the state.
-
-    The request has no effect if the server has lost its data since the sender last saw it. The field
-    ``incarnation`` detects that.
-    """
+    """A request to change a node's marker. The reply is False, and nothing changes, if it has another incarnation."""
 
     origin: RequestOrigin
     incarnation: str
-    """The ID that the server is expected to have. A server gets a new ID whenever it loses its data. It ignores this
-    request if the IDs differ.
-    """
     state: str
     new_incarnation: str = ""
-    """A new ID for the server, if this request should replace its ID as well as change its state. With "", the
-    server keeps its current ID.
-    """
+    """With "", the node keeps its incarnation."""
     age_ms: int | None = None
-    """How many milliseconds ago the server was last known to be up to date. The server saves this as a timestamp. With
-    None, it keeps the timestamp that it has.
-    """
+    """How long ago the node was last compared. With None, it keeps its ``compared_ms``."""
 
 
 class ScanRecords(NamedTuple):
@@ -277,9 +233,7 @@ class ScanReply(NamedTuple):
 
 
 class SumRecords(NamedTuple):
-    """A request to a server of the key-value store for checksums of its data, one per group of keys. Comparing the
-    checksums of two replicas shows where they differ.
-    """
+    """A request for the checksums of one page of a node's records."""
 
     cursor: int
     limit: int
@@ -290,25 +244,14 @@ class SumRecords(NamedTuple):
 
 
 class SumReply(NamedTuple):
-    """A server's reply to a request for checksums of its data.
+    """The next cursor (0 at the end), and a page's part of each partition's checksum. Parts add up modulo 2^48."""
 
-    The server reads its records one page at a time, and each reply covers one page. A page can have records from many
-    partitions (groups of keys), so the reply has one checksum per partition.
-    """
-
-    # The cursor for the next page of results, or 0 if this is the last page.
     cursor: int
-    # A partial checksum for each partition (group of keys) on the server. To get a partition's full checksum, add up
-    # its values from all pages of results, modulo 2^48.
     sums: dict[int, int]
 
 
 class ReadHints(NamedTuple):
-    """A request for one page of hints (hinted handoff).
-
-    For example, server B holds the writes that server A missed while it was down. These writes are the hints. To read
-    them, send this request to B, with ``node`` set to A.
-    """
+    """A request for one page of the hints that the receiver keeps for ``node``."""
 
     node: str
     cursor: int
@@ -316,14 +259,9 @@ class ReadHints(NamedTuple):
 
 
 class DropHints(NamedTuple):
-    """A request that tells a server to delete hints that have been delivered. Hints are writes that it kept on behalf
-    of another server, which had missed them (hinted handoff).
-
-    The reply is the number of hints deleted.
-    """
+    """A request to delete hints for ``node``, unless they have a higher stamp by now. The reply is their number."""
 
     node: str
-    # The key and version of each hinted-handoff entry to delete. An entry that has a newer version by now is kept.
     records: Sequence[tuple[RecordKey, WriteStamp]]
 
 
@@ -337,6 +275,8 @@ class DropRecords(NamedTuple):
     records: Sequence[tuple[RecordKey, WriteStamp]]
     # If given, a node with another incarnation deletes nothing, since it may have been filled meanwhile.
     incarnation: str = ""
+    # Whether a record also stays if its fence is above the given stamp.
+    keeps_promises: bool = False
 
 
 NodeRequest = (
@@ -360,15 +300,10 @@ NodeRequest = (
 
 
 class NodeRefusal(NamedTuple):
-    """The reply of a server in the key-value store that refuses a request, for example because the client's
-    configuration is outdated.
-    """
+    """The reply of a node that refuses a request."""
 
-    # One of three constants. `UNKNOWN_NODE`: the server is not part of any store. `FOREIGN`: it belongs to another
-    # store. `CLIENT_OUTDATED`: it knows a newer list of the store's servers.
     why: str
-    # For a `FOREIGN` refusal, the ID of the store that the server belongs to. For `CLIENT_OUTDATED`, the version number
-    # of the server's newer configuration.
+    # For `FOREIGN`, the ID of the node's store; for `CLIENT_OUTDATED`, its epoch.
     said: str = ""
 
 
@@ -382,10 +317,6 @@ CLIENT_OUTDATED = "later"
 """A reason for refusing a request: the server knows a later version of the store's server list than the client does."""
 
 
-# The following types describe a "round": a set of requests that a client sends to several of the store's nodes at the
-# same time, and the answers to them.
-
-
 NodeRequests = Mapping[str, Sequence[NodeRequest]]
 """Maps each node to the requests that are sent to it at the same time."""
 
@@ -397,6 +328,10 @@ exception if the call failed.
 - `OutcomeUnknown` means that the server may have executed some requests.
 - A missing entry means that the server did not answer in time. It may still have executed some requests.
 """
+
+
+def all_answered(count: int, answers: Answers) -> bool:
+    return len(answers) >= count
 
 
 class Round(NamedTuple):

@@ -32,9 +32,7 @@ class StoreAccess(StoreClient, Protocol):
         ...
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Run ``operation``, a generator that yields requests for the store's servers and is sent their
-        replies, and return its result.
-        """
+        """Run an operation, and return its result."""
         ...
 
     async def sleep(self, delay_s: float) -> None:
@@ -56,27 +54,19 @@ class StoreAccess(StoreClient, Protocol):
         ...
 
     def learn_time(self, times_ms: Mapping[str, int], took_s: float) -> None:
-        """Update the estimated offset between this machine's clock and the clocks of the store's servers.
-
-        ``times_ms`` maps each server to the time that it has just reported, in a request that took ``took_s`` seconds.
-        """
+        """Note the nodes' times, from a probe that took ``took_s`` seconds."""
         ...
 
 
 @dataclass(slots=True)
 class RepairCounts:
-    """Running totals for a repair, which copies values between the replicas of a key-value store: how many it has
-    examined, and how many it has copied.
-    """
+    """How many records a repair has examined, and how many copies and bytes it has sent."""
 
     seen: int = 0
     sent: int = 0
     size: int = 0
 
     def add(self, page: CopyPage) -> None:
-        """Add the counts from one batch of records, ``page``, to these running totals of records examined,
-        copies sent and bytes sent.
-        """
         self.seen += page.seen
         self.sent += page.sent
         self.size += page.size

@@ -34,7 +34,7 @@ from ..data.marker import (
     unpack,
 )
 from ..data.record import GRACE_MS
-from ..data.requests import ProbeReply
+from ..data.requests import OUT_OF_MEMORY, ProbeReply
 from .beats import put_back, was_restarted
 from .eviction import eviction_trouble
 from .founding import NO_HISTORY, NodeHistory, begins_as, served_before, taken_for_new, young_ms
@@ -54,66 +54,39 @@ STEADY_MS = 5_000
 The wait is needed because a nearly full server keeps switching between accepting and refusing writes.
 """
 
-OUT_OF_MEMORY = "OOM"
-"""The prefix of Redis's out-of-memory error. A server in that condition refuses ordinary writes, but can still record
-that it has fallen behind.
-"""
-
 JOIN = "join"
 """The server is new, or has lost data: it has to join the store."""
 FOUND = "found"
-"""A maintenance step: found a new store, that is, create it. The step is due when all configured
-servers are new and empty.
-"""
+"""All nodes are new and empty: found the store."""
 FORGOT = "forgot"
-"""A maintenance step: correct the status of a server that lost its data, but was mistaken for a new server. Its data is
-then restored from the other replicas.
-"""
+"""The node lost its data, but was mistaken for a new one."""
 AGED = "age"
-"""A maintenance step: take a server out of service, because it has gone too long without a repair. Its data must be
-discarded, since it may include keys that were deleted meanwhile.
-"""
+"""The node is outdated, and loses its vote."""
 PUT_BACK = "put back"
-"""A maintenance step: take a node out of service until it is filled, because it was put back from a snapshot."""
+"""The node was put back from a snapshot, and loses its vote until it is filled."""
 CLEAR = "clear"
-"""A maintenance step: delete a server's outdated data, before fresh data is copied to it from the other replicas."""
+"""Delete an outdated node's records, before it is filled."""
 FILL = "fill"
-"""A maintenance step: copy data from the other replicas to an empty server."""
 MISSED = "missed"
-"""A maintenance step: mark a server as behind, because it has missed writes."""
+"""Mark the node as behind."""
 DELIVER = "deliver"
-"""A maintenance step: send a server the writes that it missed. Another server has held them in the
-meantime (hinted handoff).
-"""
+"""Send the node the hints that another one keeps for it."""
 REPAIR = "repair"
-"""A maintenance step: compare the replicas' data, and bring them all up to date."""
 REFRESH_MAP = "renew"
-"""A maintenance step: reload this client's list of the store's servers, because a server has reported a newer one."""
+"""A node has reported a later epoch."""
 
 OVERDUE = "overdue"
-"""The label for a routine repair of the store's replicas. Such a repair runs because the last one was too long ago, not
-because a server is known to have missed writes.
-"""
+"""The detail of a routine repair, which no missed write has caused."""
 
 
 class NodeNeed(NamedTuple):
-    """A maintenance task that the replicated key-value store needs to have done. An example is "copy the
-    lost data back to server X".
-    """
+    """A step of maintenance, for one node or (with "") for the whole store."""
 
     what: str
-    """The kind of maintenance, as one of this module's constants. For example, `FILL`
-    copies data to an empty server.
-    """
     node: str = ""
-    """The name of the server that needs maintenance, or "" if the task concerns the whole store."""
     detail: str = ""
-    """An extra argument for the maintenance task. Its meaning depends on the kind of task:
-
-    - Adding a server to the store (`JOIN`): the reason why the server has no data.
-    - Delivering missed writes (`DELIVER`): the name of the server that holds them.
-    - Repairing all replicas (`REPAIR`): `OVERDUE` if the repair is only routine.
-    - Any other task for one server: that server's current ID, which changes whenever it loses its data.
+    """For `JOIN`, why the node is empty; for `DELIVER`, the holder; for `REPAIR`, `OVERDUE` or ""; otherwise the
+    node's incarnation.
     """
 
 
@@ -146,12 +119,7 @@ class Diagnosis(NamedTuple):
 
 
 def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHistory = NO_HISTORY) -> Diagnosis:
-    """Work out which maintenance tasks a replicated key-value store needs, from its servers'
-    ``replies`` to a health check.
-
-    For example, a server that has lost its data needs a new copy.
-    """
-    # A server that did not answer the health check has no entry in `replies`.
+    """Return what the nodes need, by the ``replies`` of those that answered a probe."""
     markers: dict[str, NodeMarker] = {}
     needs: list[NodeNeed] = []
     unusable: dict[str, str] = {}
@@ -229,11 +197,7 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Yield a repair task for each replica that believes it is up to date, but has missed a write or was restarted.
-
-    The arguments describe each replica: its health check (``replies``), its stored status (``markers``), the
-    milliseconds since it was last in sync (``ages``), and its earlier failed writes (``history``).
-    """
+    """Yield `MISSED` for each serving node that has missed a write or was restarted."""
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
         refuses = replies[name].refuses
@@ -244,11 +208,6 @@ def _missed_writes(
 
 
 def _all_new(map: StoreMap, markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether a replicated key-value store is brand new: every server in ``map`` must report that it is
-    empty and has never been used.
-
-    ``markers`` holds those reports, by server name.
-    """
     new = [name for name, marker in markers.items() if marker.state == EMPTY and marker.began_as == NEW]
     return len(new) == len(map.servers)
 
@@ -260,43 +219,22 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 
 
 def counts(marker: NodeMarker | None) -> bool:
-    """Return whether a replica counts towards a quorum, given its status record ``marker``.
-
-    A replica that is new or has lost its data does not count until the data has been copied to it.
-    """
+    """Return whether a node with this marker has a vote."""
     return marker is not None and marker.state != EMPTY
 
 
 def same_incarnations(names: Iterable[str], before: Mapping[str, NodeMarker], after: Mapping[str, NodeMarker]) -> bool:
-    """Return whether each of the servers ``names`` has kept its data between two checks.
-
-    A server's incarnation is an id that changes whenever it loses its data.
-    """
-    # `before` and `after` come from an earlier and a later health check. Each maps a server's name to
-    # the status that it reported.
+    """Return whether each of these nodes has kept its data between two probes."""
     return all(
         name in before and name in after and before[name].incarnation == after[name].incarnation and counts(after[name])
         for name in names
     )
 
 
-# The following functions choose which replicas to copy from, when a server needs data that it does not have. Any one
-# replica may have missed writes, so the copy merges the data of several.
-
-
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose which replicas to copy from when restoring the server ``name``. Return None if too few are healthy.
-
-    ``names`` lists the candidates, and ``markers`` gives their health.
-
-    Every acknowledged write must be on at least one chosen replica. For example, if each write reaches 2 of 3
-    replicas, reading any 2 finds it.
-    """
-    # Keep only the replicas that count towards a quorum: those that are up and have not lost their data.
+    """Return enough of ``names`` to have every acknowledged write, or None. For a cache, return all that count."""
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
-        # If `strict` is off, the store is only a cache and does not promise to keep every write. So it needs no
-        # minimum number of replicas.
         return others
     return others[: map.covering] if len(others) >= map.covering else None
 
@@ -326,11 +264,7 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Plan how to refill the server ``name`` of a replicated store after it has lost its data.
-
-    Return ``{partition number: servers to copy from}``, or None if some partition has too few intact replicas. ``map``
-    says which servers hold each partition. ``markers`` says which servers are intact.
-    """
+    """Return the sources from which each partition of the node ``name`` is filled, or None if one has too few."""
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):
         sets = map.sets(partition)

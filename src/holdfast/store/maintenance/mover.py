@@ -94,8 +94,6 @@ class DataMover:
         self._began = wall()
         self._reported_at = access.now()
 
-    # The following methods are the steps of moving a store's data to a new list of servers.
-
     async def begin(self, after: Servers) -> None:
         """Begin to rebalance the store, so that its data moves to ``after``, the new list of servers.
 
@@ -242,8 +240,6 @@ class DataMover:
                 log.info(
                     "store %s: node %s could not drop data that has moved to other nodes: %s", map.name, name, trouble
                 )
-
-    # The following helpers are used by several steps of the rebalancing.
 
     async def _tell_epoch(self, map: StoreMap, names: Iterable[str]) -> set[str]:
         # An empty write stores no keys. It only tells the nodes the epoch, which is the version number of the

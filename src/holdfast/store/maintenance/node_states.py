@@ -1,14 +1,7 @@
-"""Functions that change the state of a server in a replicated store. For example, they add a server to the store, or
-record that it has all its data again.
+"""Changes the markers of nodes.
 
-A change is based on what the caller saw earlier, which may be outdated by now. Two arguments guard against that:
-
-- ``incarnation`` is the ID that the caller saw on the server. A server gets a new ID whenever it loses its data. It
-  ignores the change if the two IDs differ.
-- ``map`` is the list of servers that the caller has been working with. A server refuses the change
-  if it knows a newer list.
-
-The functions that return a bool say whether the state was changed.
+What the caller saw may be outdated by now. So a node ignores a change that names another ``incarnation``, and the
+function returns False. It refuses one under an earlier epoch than its own.
 """
 
 from __future__ import annotations
@@ -26,25 +19,13 @@ from .sending import checked, send, send_all
 
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
-    """Add the server ``name`` to the replicated store described by ``map``, using the client ``access``. The server
-    stays marked as empty until its share of the data has been copied to it.
-
-    ``began_as`` says why it starts empty: `NEW` (never used), `RETURNED` (lost its data) or
-    `STALE` (its data was too old).
-    """
+    """Mark a node as an empty member of the store. ``began_as`` is `NEW`, `RETURNED` or `STALE`."""
     incarnation = new_incarnation(name, began_as, random_id(access))
     await access.execute(send(name, JoinStore(map.origin, EMPTY, incarnation)))
 
 
 async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str, age_ms: int) -> bool:
-    """Mark the replica ``name`` as having all its data, so that clients read from it again.
-    Return whether this succeeded.
-
-    It fails if the server's ID is no longer ``incarnation``, which means that the server has
-    lost its data in the meantime.
-
-    ``age_ms`` is the time since the data was last known to be up to date.
-    """
+    """Mark a node as having all writes that were acknowledged ``age_ms`` ago."""
     return await _change(access, name, ChangeState(map.origin, incarnation, SERVING, age_ms=age_ms))
 
 
@@ -58,22 +39,12 @@ async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, No
 
 
 async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Mark the replica ``name`` as having missed writes, so that clients prefer other replicas until it is repaired.
-    Return whether this succeeded.
-
-    A server gets a new ID whenever it loses its data. The call fails unless the server's ID
-    still equals ``incarnation``.
-    """
+    """Mark a node as having missed writes, so that clients prefer others until it is repaired."""
     return await _change(access, name, ChangeState(map.origin, incarnation, BEHIND))
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Mark the server ``name`` as empty, so that its data is copied afresh from other replicas. ``began_as``
-    says why, for example `STALE`.
-
-    This works like a compare-and-set. If the server's ID is still ``incarnation``, it gets a new ID. Otherwise nothing
-    changes, and the result is False.
-    """
+    """Mark a node as empty, under a new incarnation."""
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
 
@@ -95,12 +66,7 @@ async def distrust(access: StoreAccess, map: StoreMap, name: str) -> None:
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Mark the wiped server ``name`` as "being restored", so that other clients do not start restoring it too.
-    Return whether that succeeded.
-
-    ``incarnation`` is the server's expected ID. The call fails if the ID has changed, as it does when
-    the server is wiped again.
-    """
+    """Mark an empty node as being filled, so that other clients leave it alone."""
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, age_ms=0))
 
 

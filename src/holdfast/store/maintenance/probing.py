@@ -29,12 +29,12 @@ def probe(map: StoreMap) -> Operation[dict[str, ProbeReply]]:
 
 
 def probe_all(
-    map: StoreMap, *, settings: bool = True, only: Sequence[str] = ()
+    map: StoreMap, *, settings: bool = True, only: Sequence[str] = (), now_ms: int = 0
 ) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
     """Ask all servers of the store, or ``only`` these, for their state. Return the replies and the errors by server."""
     # A node whose connection broke is asked a second time. `settings` says whether to ask each server for
     # its eviction policy as well.
-    requests = {name: [ProbeNode(map.origin, settings)] for name in only or map.servers}
+    requests = {name: [ProbeNode(map.origin, settings, now_ms)] for name in only or map.servers}
     answers: dict[str, Any] = yield from send_all(requests, PROBE_WITHIN_S)
     broken = {name: requests[name] for name, answer in answers.items() if isinstance(answer, OutcomeUnknown)}
     answers.update((yield from send_all(broken, PROBE_WITHIN_S)))

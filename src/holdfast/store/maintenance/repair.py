@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from ...errors import Misuse, Unavailable
@@ -66,11 +67,7 @@ TRIES = 5
 
 
 class CopyJob(NamedTuple):
-    """A plan for copying data between the servers of a replicated key-value store. It lists the source and target
-    servers of each partition (shard).
-
-    The function `copy_page` carries out the plan.
-    """
+    """The source and target nodes of each partition, for `copy_page`."""
 
     map: StoreMap
     # For each partition (shard), the servers to copy its data from. Every acknowledged write is on at
@@ -89,26 +86,16 @@ class CopyJob(NamedTuple):
 
 
 class CopyPage(NamedTuple):
-    """The result of copying one batch of a server's records to other replicas: how much was copied, and
-    where the next batch starts.
-    """
+    """The next cursor (0 at the end), and how many keys a page had, and how many copies and bytes were sent."""
 
-    # Where the scan of the server's keys continues, or 0 if it has reached the end.
     cursor: int
-    # The number of keys examined in this batch.
     seen: int
-    # The number of copies sent to replicas that lacked a value.
     sent: int = 0
-    # The size of the copied keys and values, in bytes.
     size: int = 0
 
 
 def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
-    """Read one batch of key-value records from the server ``name``, starting at ``cursor``, and copy them to
-    the replicas that lack them.
-
-    ``job`` says which keys to copy, and to which servers.
-    """
+    """Copy one page of the records of the node ``name`` to the targets that lack them."""
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     keys = sorted({key for key, _ in scanned.records if name in job.sources.get(key.partition, ())})
     missing, unsettled = yield from _compare_page(job, keys)
@@ -199,12 +186,7 @@ def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _Miss
 
 
 def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[tuple[int, int, list[RecordKey]]]:
-    """Copy the values listed in ``missing`` to the servers that lack them, as part of a repair.
-
-    Return the number of copies sent, the size of the data in bytes, and the keys that could not be copied.
-    """
-    # A replica may refuse the copy of a key as outdated, if a client has written that key in the meantime. `refused`
-    # collects such keys for the caller to repair separately.
+    """Return how many copies and bytes were sent, and the keys that a fence keeps from being copied."""
     sent = size = start = 0
     refused: list[RecordKey] = []
     count = FIRST_VALUES
@@ -216,13 +198,13 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # A client has overwritten this key during the repair. The replicas would reject a copy, because its
-                # version is below their minimum, `fence`. Leave the key for the caller to repair.
+                # A client has overwritten the key meanwhile.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
                 written[name].append((copies.key, record._replace(fence=fence)))
-        answers = yield from send_all({name: [WriteRecords(job.map.origin, some)] for name, some in written.items()})
+        write = partial(WriteRecords, job.map.origin, now_ms=job.client.now_ms())
+        answers = yield from send_all({name: [write(some)] for name, some in written.items()})
         for name, some in written.items():
             reply: WriteReply = checked(name, answers[name])[0]
             refused += [key for (key, _), outcome in zip(some, reply.outcomes, strict=True) if outcome == FENCED]
@@ -243,10 +225,6 @@ def next_count(count: int, size: int) -> int:
 
 
 def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
-    """Fetch the values that a repair is about to copy from one replica to another.
-
-    Each item of ``missing`` names a key and the server to read it from. The results are in the same order.
-    """
     asked: defaultdict[str, list[int]] = defaultdict(list)
     for index, copies in enumerate(missing):
         asked[copies.source].append(index)
@@ -277,11 +255,7 @@ def settle(job: CopyJob, key: RecordKey) -> Operation[None]:
 
 
 def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operation[CopyPage]:
-    """Deliver one page of the writes that a server missed while it was unavailable (hinted handoff).
-
-    ``name`` is that server. ``holder`` is the server that has kept the writes, and it deletes them after delivery.
-    ``cursor`` says where the page starts. ``map`` is used to skip keys that ``name`` no longer stores.
-    """
+    """Deliver one page of the hints that ``holder`` keeps for the node ``name``, and delete them there."""
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
     probed: ProbeReply = yield from send(holder, ProbeNode(map.origin, settings=False))
     # An older value may have been deleted since, and the tombstone be gone. If not, the repair that follows brings it.

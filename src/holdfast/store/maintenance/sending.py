@@ -7,6 +7,7 @@ The helpers are generators that yield the requests. Their caller does the actual
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from ...errors import HoldfastError, Misuse, Unavailable
@@ -20,6 +21,7 @@ from ..data.requests import (
     NodeRequests,
     Operation,
     Round,
+    all_answered,
 )
 from ..protocol.background import WITHIN_S
 
@@ -38,11 +40,7 @@ def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[di
     """Send requests to several servers. Return for each server a list of replies, or an error."""
     if not requests:
         return {}
-
-    def all_answered(answers: Answers) -> bool:
-        return len(answers) >= len(requests)
-
-    answers: Answers = yield Round(requests, all_answered, within_s)
+    answers: Answers = yield Round(requests, partial(all_answered, len(requests)), within_s)
     silence = NoAnswer("the node did not answer in time")
     return {name: answers.get(name, silence) for name in requests}
 

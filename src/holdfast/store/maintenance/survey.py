@@ -47,7 +47,7 @@ class NodeSurvey:
         access, health = self._access, self._access.health
         asked_at = access.now()
         settings = self._memory.wants_settings(asked_at)
-        replies, self.silent = await access.execute(probe_all(access.map, settings=settings))
+        replies, self.silent = await access.execute(probe_all(access.map, settings=settings, now_ms=access.now_ms()))
         took_s = access.now() - asked_at
         replies = self._memory.with_policies(replies, asked_at, asked=settings)
         access.learn_time({name: reply.now_ms for name, reply in replies.items()}, took_s)

@@ -3,7 +3,7 @@
 The data is kept in any object with the `KeyValues` interface. Nodes that are SQLite files use this code, and
 so does the test simulator.
 
-Redis servers run the Lua scripts in `scripts` instead, which follow the same steps. tests/live/test_store_scripts.py
+Redis servers run the Lua scripts instead, which follow the same steps. tests/live/test_store_scripts.py
 checks that the two implementations agree.
 """
 
@@ -83,9 +83,7 @@ _SUMMED = struct.Struct(">3Q")
 
 
 class KeyValues(Protocol):
-    """The interface of the local storage behind one server of a store: keys and values, grouped
-    into namespaces called spaces.
-    """
+    """The storage of one node: keys and values, in namespaces called spaces."""
 
     def get(self, space: str, key: bytes) -> bytes | None:
         """Return the value of a key, or None if there is none or it has expired."""
@@ -118,31 +116,23 @@ class KeyValues(Protocol):
         ...
 
     def spaces(self) -> Iterable[str]:
-        """Return the names of all non-empty spaces. A space is a separate namespace of keys
-        within the server's storage.
-        """
+        """Return the names of all spaces that have keys."""
         ...
 
 
 class StoreNode:
-    """One server of a key-value store, which carries out the requests of clients."""
+    """One server of a key-value store, which carries out requests. The caller wraps each in a transaction."""
 
     def __init__(self, storage: KeyValues, now_ms: Callable[[], int], run_id: str = SYNCED) -> None:
-        # The ID of the server process. A change of ID reveals a restart that may have lost data.
         self.run_id = run_id
         self.process = ""
         """What a probe reports as `ProbeReply.process`."""
-        # The local database, such as a SQLite file, in which this replica keeps its data. This class starts no
-        # transactions, so callers must wrap each request in one.
         self._storage = storage
         self._now_ms = now_ms
         self._freed_to = 0
 
     def do(self, request: NodeRequest) -> Any:
-        """Execute a client's request, such as a read or a write, on this node's storage, and return the reply.
-
-        Raise `Misuse` if the stored data is in the format of another release of holdfast.
-        """
+        """Execute a request, and return the reply. Raise `Misuse` for data of another layout."""
         return _HANDLERS[type(request)](self, request)
 
     def free_expired(self, most: int = 250) -> None:
@@ -155,8 +145,6 @@ class StoreNode:
             record = records.unpack(data[:HEAD_BYTES])
             if len(data) > SMALL_BYTES and record.value is not None and record.value_at(now_ms) is None:
                 storage.put(RECORDS, name, record._replace(value=None).pack(), storage.until_ms(RECORDS, name))
-
-    # The following methods handle requests to read and write records, which are the stored values with their versions.
 
     def _read_records(self, request: ReadRecords) -> RecordsReply | NodeRefusal:
         marker = self._storage.get(ITSELF, _MARKER)
@@ -183,7 +171,7 @@ class StoreNode:
             old = self._record(key)
             outcome, record = records.accept(old, new)
             if record is not old:
-                self._write(key, record, marker)
+                self._write(key, record, marker, request.now_ms)
             outcomes.append(outcome)
             highest.append(None if outcome == KEPT else record.highest)
         return WriteReply(marker.state, outcomes, highest)
@@ -219,10 +207,7 @@ class StoreNode:
         return first
 
     def _queue(self, key: RecordKey) -> dict[int, int]:
-        """Return the queue of clients that are waiting for their turn to update ``key``.
-
-        The result maps each client's id to the time at which its place in the queue expires, and is in queue order.
-        """
+        """Return the clients that wait to update ``key``, in order, each with the time at which its place expires."""
         numbers = [int(number) for number in (self._storage.get(TURNS, stored_key(key)) or b"").split()]
         return dict(zip(numbers[::2], numbers[1::2], strict=True))
 
@@ -246,8 +231,6 @@ class StoreNode:
                 self._storage.put(space, stored_key(key), new.pack(), self._now_ms() + GRACE_MS)
                 kept += 1
         return kept
-
-    # The following methods handle the requests with which clients probe, repair and rebalance the store's nodes.
 
     def _probe(self, request: ProbeNode) -> ProbeReply:
         hinted = sorted(space.removeprefix(HINTS) for space in self._storage.spaces() if space.startswith(HINTS))
@@ -328,17 +311,13 @@ class StoreNode:
         marker = self._admit(request.origin)
         if isinstance(marker, NodeRefusal):
             return marker
-        return self._drop(RECORDS, request.records) if request.incarnation in ("", marker.incarnation) else 0
-
-    # The following helpers are shared by the request handlers above.
+        stamps = request.records if request.incarnation in ("", marker.incarnation) else ()
+        if request.keeps_promises:
+            stamps = [(key, stamp) for key, stamp in stamps if self._record(key).fence <= stamp]
+        return self._drop(RECORDS, stamps)
 
     def _admit(self, origin: RequestOrigin) -> NodeMarker | NodeRefusal:
-        """Check whether this server may handle a client's request. Return the server's metadata if
-        so, or else a `NodeRefusal`.
-
-        Refuse if the request header ``origin`` names another key-value store or an outdated configuration. Also refuse
-        if this server may have lost its data.
-        """
+        """Return the marker, or refuse another store's request, an earlier epoch's, or any after a loss of data."""
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:
             return NodeRefusal(UNKNOWN_NODE)
@@ -350,8 +329,6 @@ class StoreNode:
         if marker.epoch > origin.epoch:
             return NodeRefusal(CLIENT_OUTDATED, str(marker.epoch))
         if marker.epoch < origin.epoch:
-            # The client has a newer version of the store's server list. Save that version number, so that this server
-            # refuses clients with an older list from now on.
             marker = marker._replace(epoch=origin.epoch)
             self._write_marker(marker)
         return marker
@@ -364,7 +341,7 @@ class StoreNode:
     def _record(self, key: RecordKey) -> Record:
         return records.unpack(self._storage.get(RECORDS, stored_key(key)))
 
-    def _write(self, key: RecordKey, record: Record, marker: NodeMarker) -> None:
+    def _write(self, key: RecordKey, record: Record, marker: NodeMarker, sent_ms: int = 0) -> None:
         name, data, now_ms = stored_key(key), record.pack(), self._now_ms()
         is_listed = record.value is not None and record.expires_ms > 0 and len(data) > SMALL_BYTES
         if is_listed:
@@ -372,7 +349,7 @@ class StoreNode:
         until_ms = record.kept_until_ms(now_ms, marker.compared_ms)
         self._storage.put(RECORDS, name, data, until_ms)
         if is_listed:
-            self._storage.put(EXPIRING, name, b"%d" % record.freed_at_ms(now_ms), until_ms)
+            self._storage.put(EXPIRING, name, b"%d" % record.freed_at_ms(now_ms, sent_ms), until_ms)
 
     def _page(self, space: str, cursor: int, limit: int, size: int | None) -> ScanReply:
         cursor, found = self._storage.scan(space, cursor, limit)
@@ -413,9 +390,6 @@ _HANDLERS: dict[type[NodeRequest], Callable[[StoreNode, Any], Any]] = {
 
 
 def summand(key: bytes, stamp: WriteStamp) -> int:
-    """Return a hash of ``key`` and its version ``stamp``.
-
-    A server adds up these hashes to get a checksum of its keys. Comparing checksums shows whether two replicas differ.
-    """
+    """Return what a record adds to the checksum of its partition."""
     digest = hashlib.sha1(key + _SUMMED.pack(*stamp), usedforsecurity=False)
     return int.from_bytes(digest.digest()[: _SUM_BITS // 8])

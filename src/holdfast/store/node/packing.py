@@ -41,7 +41,7 @@ from ..data.requests import (
     WriteRecords,
     WriteReply,
 )
-from . import scripts
+from . import maintenance_scripts, scripts
 
 _STAMP = struct.Struct(">3Q")
 
@@ -81,9 +81,6 @@ def _refusal(reply: Any) -> NodeRefusal | None:
 
 def _origin(origin: RequestOrigin) -> tuple[bytes, bytes]:
     return origin.store.encode(), b"%d" % origin.epoch
-
-
-# The following functions encode the requests that read from a node.
 
 
 def _read_records(prefix: bytes, request: ReadRecords) -> PackedRequest:
@@ -141,12 +138,9 @@ def _key_parts(prefix: bytes) -> tuple[_NumberCache, _NumberCache]:
     )
 
 
-# The following functions encode write requests as Redis commands, and parse their replies.
-
-
 def _write_records(prefix: bytes, request: WriteRecords) -> PackedRequest:
     keys = [prefix + stored_key(key) for key, _ in request.records]
-    args = [*(record.pack() for _, record in request.records), b"cache" if request.is_cache else b""]
+    args = [*(record.pack() for _, record in request.records), b"%b %d" % (b"cache" * request.is_cache, request.now_ms)]
     return _script_call(
         scripts.WRITE_RECORDS, (prefix + b"node", *keys), (*_origin(request.origin), *args), _parse_write
     )
@@ -191,16 +185,18 @@ def _store_hints(prefix: bytes, request: StoreHints) -> PackedRequest:
     return _script_call(scripts.STORE_HINTS, keys, (*_origin(request.origin), node, *args), int)
 
 
-# The following functions encode the requests of the store's background maintenance, and parse their replies.
-
-
 def _probe(prefix: bytes, request: ProbeNode) -> PackedRequest:
     keys = (prefix + b"node", prefix + b"hinted", prefix + b"none", prefix + b"beats")
-    return _script_call(scripts.PROBE, keys, (prefix + b"hints:", b"%d" % request.settings), _parse_probe)
+    return _script_call(
+        maintenance_scripts.PROBE,
+        keys,
+        (prefix + b"hints:", b"%d" % request.settings, b"%d" % request.now_ms),
+        _parse_probe,
+    )
 
 
 def _parse_probe(reply: Any) -> ProbeReply:
-    marker, now_ms, run_id, refuses, up_s, evicts, process, kept, *hinted = reply
+    marker, now_ms, run_id, refuses, up_s, evicts, process, kept, is_tight, *hinted = reply
     nodes = sorted(node.decode() for node in hinted)
     up_ms = int(up_s) * 1000 if up_s else None
     return ProbeReply(
@@ -213,18 +209,21 @@ def _parse_probe(reply: Any) -> ProbeReply:
         evicts.decode(),
         process.decode(),
         {node.decode(): beats.unpack(data) for node, data in zip(kept[::2], kept[1::2], strict=True)},
+        bool(is_tight),
     )
 
 
 def _keep_beats(prefix: bytes, request: KeepBeats) -> PackedRequest:
     args = [part for node, beat in request.beats.items() for part in (node.encode(), beat.pack())]
     keys = (prefix + b"node", prefix + b"beats")
-    return _script_call(scripts.KEEP_BEATS, keys, (*_origin(request.origin), b"%d" % request.follows_ms, *args), bool)
+    return _script_call(
+        maintenance_scripts.KEEP_BEATS, keys, (*_origin(request.origin), b"%d" % request.follows_ms, *args), bool
+    )
 
 
 def _join(prefix: bytes, request: JoinStore) -> PackedRequest:
     args = (*_origin(request.origin), request.state.encode(), request.incarnation.encode())
-    return _script_call(scripts.JOIN, (prefix + b"node",), args, bytes)
+    return _script_call(maintenance_scripts.JOIN, (prefix + b"node",), args, bytes)
 
 
 def _change_state(prefix: bytes, request: ChangeState) -> PackedRequest:
@@ -235,7 +234,7 @@ def _change_state(prefix: bytes, request: ChangeState) -> PackedRequest:
         request.new_incarnation.encode(),
         b"" if request.age_ms is None else b"%d" % request.age_ms,
     )
-    return _script_call(scripts.CHANGE_STATE, (prefix + b"node",), args, bool)
+    return _script_call(maintenance_scripts.CHANGE_STATE, (prefix + b"node",), args, bool)
 
 
 def _scan(
@@ -261,7 +260,15 @@ def literal_pattern(text: bytes) -> bytes:
 
 def _scan_records(prefix: bytes, request: ScanRecords) -> PackedRequest:
     size = HEAD_BYTES if request.heads else 0
-    return _scan(scripts.SCAN_RECORDS, prefix, request.cursor, request.limit, size, _parse_page, begins=request.prefix)
+    return _scan(
+        maintenance_scripts.SCAN_RECORDS,
+        prefix,
+        request.cursor,
+        request.limit,
+        size,
+        _parse_page,
+        begins=request.prefix,
+    )
 
 
 def _parse_page(reply: Any) -> ScanReply:
@@ -271,7 +278,9 @@ def _parse_page(reply: Any) -> ScanReply:
 
 def _sum_records(prefix: bytes, request: SumRecords) -> PackedRequest:
     more = (b"%d" % request.renews, b"%d" % request.purges_before_ms)
-    return _scan(scripts.SUM_RECORDS, prefix, request.cursor, request.limit, HEAD_BYTES, _parse_sums, more=more)
+    return _scan(
+        maintenance_scripts.SUM_RECORDS, prefix, request.cursor, request.limit, HEAD_BYTES, _parse_sums, more=more
+    )
 
 
 def _parse_sums(reply: Any) -> SumReply:
@@ -281,19 +290,21 @@ def _parse_sums(reply: Any) -> SumReply:
 
 def _read_hints(prefix: bytes, request: ReadHints) -> PackedRequest:
     args = (b"%d" % request.cursor, b"%d" % request.limit)
-    return _script_call(scripts.READ_HINTS, (prefix + b"hints:" + request.node.encode(),), args, _parse_page)
+    return _script_call(
+        maintenance_scripts.READ_HINTS, (prefix + b"hints:" + request.node.encode(),), args, _parse_page
+    )
 
 
 def _drop_hints(prefix: bytes, request: DropHints) -> PackedRequest:
     args = [part for key, stamp in request.records for part in (stored_key(key), _STAMP.pack(*stamp))]
-    return _script_call(scripts.DROP_HINTS, (prefix + b"hints:" + request.node.encode(),), args, int)
+    return _script_call(maintenance_scripts.DROP_HINTS, (prefix + b"hints:" + request.node.encode(),), args, int)
 
 
 def _drop_records(prefix: bytes, request: DropRecords) -> PackedRequest:
     keys = [prefix + stored_key(key) for key, _ in request.records]
     stamps = [_STAMP.pack(*stamp) for _, stamp in request.records]
-    args = (*_origin(request.origin), *stamps, request.incarnation.encode())
-    return _script_call(scripts.DROP_RECORDS, (prefix + b"node", *keys), args, int)
+    args = (*_origin(request.origin), *stamps, b"%d" % request.keeps_promises, request.incarnation.encode())
+    return _script_call(maintenance_scripts.DROP_RECORDS, (prefix + b"node", *keys), args, int)
 
 
 _PACKERS: dict[type[NodeRequest], Callable[[bytes, Any], PackedRequest]] = {

@@ -220,7 +220,7 @@ class _NodeWrite(QuorumPoll):
             return {}
         self.unknown |= self._unanswered
         self._unanswered = True
-        return {self._name: (WriteRecords(self._map.origin, [self._written], not self._map.strict),)}
+        return {self._name: (WriteRecords(self._map.origin, [self._written], not self._map.strict, self.now_ms()),)}
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         reply = self._valid(name, replies[0])

@@ -18,7 +18,7 @@ from ...placement.hashing import xxh64
 from ..data.map import StoreMap
 from ..data.marker import SERVING, unpack
 from ..data.record import unpack_value
-from ..data.requests import Answers, NodeRequests, Operation, ReadValues, Round, ValuesReply
+from ..data.requests import Answers, NodeRequests, Operation, ReadValues, Round, ValuesReply, all_answered
 from ..data.validation import K
 from ..transport.node_health import NodeHealth
 from .register import RegisterProtocol
@@ -114,7 +114,7 @@ class FastReads:
         if not requests:
             return dict(keys)
         within_s = min(health.try_s(requests), until - health.now())
-        answers = yield Round(requests, partial(_all_answered, len(requests)), within_s)
+        answers = yield Round(requests, partial(all_answered, len(requests)), within_s)
         for name, answer in answers.items():
             reply = self._valid(map, name, answer)
             if reply is not None:
@@ -158,10 +158,6 @@ class _FirstNodes(dict[int, str]):
 
 def _new_group() -> tuple[list[Any], list[Any]]:
     return [], []
-
-
-def _all_answered(count: int, answers: Answers) -> bool:
-    return len(answers) == count
 
 
 def _any_succeeded(answers: Answers) -> bool:

@@ -21,7 +21,7 @@ from ..data.leftovers import may_have_leftovers, sift
 from ..data.map import StoreMap
 from ..data.marker import VOTES_HOLD_S
 from ..data.record import GRACE_MS, Record, RecordKey, WriteStamp, client_writer
-from ..data.requests import Answers, FetchNewMap, NodeRequests, Operation, Round
+from ..data.requests import OUT_OF_MEMORY, Answers, FetchNewMap, NodeRequests, Operation, ProbeNode, Round, all_answered
 from ..transport.node_health import NodeHealth
 from .read_poll import ForgotData, QuorumPoll, ReadPoll
 from .write_polls import FencePoll, KeyedRecord, VoteCount, WritePoll
@@ -47,9 +47,7 @@ It applies only with the store's option ``fail_fast``.
 
 
 class PollingContext:
-    """The state that all quorum reads and writes of one key-value store client share: the list of servers,
-    their health, and a clock.
-    """
+    """What all operations of one client share."""
 
     # With `fail_fast`, operations wait only briefly for a node on which an earlier operation has timed out.
 
@@ -116,7 +114,6 @@ class PollingContext:
         return TRIAL_S
 
     def begin(self, until: float) -> OperationRun:
-        """Create the object that tracks one store operation, such as a read or write, with the deadline ``until``."""
         self.health.count_request()
         return OperationRun(self, until)
 
@@ -155,16 +152,11 @@ class PollingContext:
         return Record(stamp, record.value, record.expires_ms, stamp)
 
     def new_writer(self) -> int:
-        """Return a random writer ID for a new write. It becomes part of the write's version, to
-        tell concurrent writes apart.
-        """
         return client_writer(self.random())
 
 
 class OperationRun:
-    """The state of one store operation in progress, such as a get or a set. It sends requests to the store's servers,
-    and retries them until the operation's deadline.
-    """
+    """One operation in progress, such as a get. It repeats its requests until the deadline ``until``."""
 
     def __init__(self, context: PollingContext, until: float, without: frozenset[str] = frozenset()) -> None:
         self.context = context
@@ -278,12 +270,7 @@ class OperationRun:
                 self._until = min(self._until, self._health.now() + try_s)
 
     def settle(self, poll: QuorumPoll) -> Operation[None]:
-        """Send the requests of a quorum read or write, and repeat them until enough servers have
-        answered or time runs out.
-
-        ``poll`` supplies the requests and counts the replies. A timeout raises no error, so the caller
-        must check ``poll.settled``.
-        """
+        """Repeat the requests of ``poll`` until it is settled or time runs out. The caller has to check which."""
         context, health = self.context, self._health
         map, began, tries = context.map, health.now(), 0
         poll.ages, poll.now_ms, poll.without = health.ages, context.wall_ms, self._without
@@ -314,6 +301,10 @@ class OperationRun:
                         f"ShardedStore(holdfast.connect(URL), name={map.name!r})"
                     )
                 poll.known_epoch, poll.later_epoch = poll.later_epoch, 0
+            if full := [name for name, trouble in poll.troubles.items() if OUT_OF_MEMORY in str(trouble)]:
+                # A probe frees expired values, and this client may send no others.
+                probes = dict.fromkeys(full, (ProbeNode(map.origin, False, context.wall_ms()),))
+                yield Round(probes, partial(all_answered, len(full)), min(try_s, max(0.0, self.left_s)))
             if tries or not health.may_retry():
                 yield from self.pause()
                 if self.left_s <= 0:

@@ -84,8 +84,6 @@ class RegisterProtocol:
         """The servers that have recently stopped answering. Operations do not wait long for them."""
         return self._context.given_up
 
-    # The following methods read values from the store.
-
     def get(self, key: bytes, until: float, *, spread: bool = False) -> Operation[Record]:
         """Return the newest record of ``key``. Give up at the deadline ``until``."""
         return (yield from self.get_many((key,), until, spread=spread))[0]
@@ -137,8 +135,6 @@ class RegisterProtocol:
         """
         keys = {self.map.sets(partition): RecordKey(partition, b"") for partition in range(self.map.partitions)}
         yield from self._context.begin(until).read(list(keys.values()), heads=True)
-
-    # The following methods write keys.
 
     def set(self, item: WriteItem, until: float) -> Operation[WriteStamp]:
         """Write the key and value in ``item`` to the key's replicas, and return the value's new version number. Give up
@@ -271,8 +267,6 @@ class RegisterProtocol:
         keys = self._record_keys([key for key, _, _ in copies])
         items = [(key, value, expires_ms) for key, (_, value, expires_ms) in zip(keys, copies, strict=True)]
         return (yield from copies_of.copy_in(self._context.begin(until), items, rules))
-
-    # The following methods are helpers for the operations above.
 
     def _live(self, record: Record) -> Record | None:
         return None if record.value_at(self.wall_ms()) is None else record

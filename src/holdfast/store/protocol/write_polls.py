@@ -174,7 +174,7 @@ class WritePoll(QuorumPoll):
             for index in indexes:
                 self.votes[index].sent(name)
             records = [self.records[index] for index in indexes]
-            requests[name] = [WriteRecords(self._map.origin, records, not self._map.strict)]
+            requests[name] = [WriteRecords(self._map.origin, records, not self._map.strict, self.now_ms())]
         for name, indexes in away.items():
             if indexes and name not in health.refusing:
                 health.missed_write(name)

@@ -145,8 +145,6 @@ class StoreConnections:
         if error is not None:
             progress.received(node, error)
 
-    # The following methods are called by the connection pool.
-
     def is_fresh(self) -> bool:
         """Return True, to tell the connection pool that this set of connections can be reused.
 

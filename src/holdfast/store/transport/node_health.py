@@ -166,8 +166,6 @@ class NodeHealth:
         self._down = {name: vitals for name, vitals in self._all.items() if vitals.openings}
         self.refusing = self.refusing.intersection(self._all)
 
-    # The following methods record the outcome of each request to a server.
-
     def answered(self, name: str, took_s: float) -> None:
         """Record that a server has answered a request, and how many seconds it took."""
         vitals = self._all.get(name)
@@ -263,8 +261,6 @@ class NodeHealth:
             vitals.aside_until = max(vitals.aside_until, self.now() + for_s)
             self._aside_until = max(self._aside_until, vitals.aside_until)
 
-    # The following methods decide which nodes to send requests to, and in which order.
-
     def is_away(self, name: str) -> bool:
         """Return whether a server gets no requests now, because it failed recently."""
         return bool(self._down) and name in self._left_out()
@@ -335,8 +331,6 @@ class NodeHealth:
             return name in away, self.is_suspect(name), usual_s * (0.5 + self._random())
 
         return sorted(names, key=rank)
-
-    # The following methods decide how long to wait for a node's answer.
 
     def usual_s(self, name: str) -> float:
         """Return the number of seconds within which a server nearly always answers."""

@@ -141,9 +141,6 @@ class RoundProgress:
         else:
             self._health.answered(name, self._health.now() - sent_at)
 
-    # The following methods tell the code that sends the requests whether to stop, to keep waiting for replies,
-    # or to ask further servers.
-
     def is_over(self) -> bool:
         """Return whether to stop waiting for replies to these parallel requests, because enough servers have answered
         or the deadline has passed.

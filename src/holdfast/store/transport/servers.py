@@ -88,9 +88,6 @@ class NodeServers(NodeGroup[str]):
             self._servers[name] = server
         self.health.update(servers)
 
-    # The following methods override hooks of the base class `NodeGroup`. The code that manages the Redis connections
-    # calls them, for example when a connection opens or breaks.
-
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         return (run_id_of(identity).encode(),)
 

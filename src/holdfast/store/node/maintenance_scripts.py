@@ -1,0 +1,176 @@
+"""The Lua scripts that probe, mark, compare and empty a node."""
+
+from __future__ import annotations
+
+from .lua import script
+
+# KEYS: the marker, ``hinted``, ``none``, the beats. ARGV: the prefix of hints, and the fields of `ProbeNode`.
+PROBE = script(r"""
+local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
+local refuses = type(tried) == 'table' and tried.err or ''
+local prefix, now, is_full = string.sub(KEYS[1], 1, -5), milliseconds(), string.find(refuses, 'OOM')
+free_expired(prefix, now, 1000)
+-- A full server frees small values too, until it has seen all keys. It is not repaired, so it purges by time alone.
+local cursor = call('GET', prefix .. 'swept') or '0'
+if is_full or cursor ~= '0' and refuses == '' then
+  local page = call('SCAN', cursor, 'COUNT', 1000)
+  for _, key in ipairs(page[2]) do
+    if string.sub(key, 1, #prefix) == prefix and string.find(key, '^%x%x%x%x:', #prefix + 1) then
+      local head = head_of(key)
+      local expires = not other_layout(head) and unpack('>I8', head, 27) or 0
+      if is_full then purge(key, expires, now - GRACE) end
+      if expires > 0 and expires <= now then cut_off(key, math.min(now, tonumber(ARGV[3])) - FREED_AFTER, 34) end
+    end
+  end
+  redis.pcall('DEL', prefix .. 'swept') -- after a DEL, a server that is out of memory accepts the SET as well
+  redis.pcall('SET', prefix .. 'swept', page[1], 'PX', GRACE)
+end
+local marker = call('GET', KEYS[1]) or ''
+local info = (marker == '' or run == 'synced') and redis.pcall('INFO', 'server')
+if type(info) ~= 'string' then info = '' end
+local up = marker == '' and string.match(info, 'uptime_in_seconds:(%d+)') or ''
+local process = run == 'synced' and string.match(info, 'run_id:(%w+)') or ''
+local memory = ARGV[2] == '1' and redis.pcall('INFO', 'memory') -- allowed also where CONFIG is not
+if type(memory) ~= 'string' then memory = '' end
+local limit, evicts = string.match(memory, '\nmaxmemory:(%d+)'), string.match(memory, 'maxmemory_policy:([%w-]+)')
+local is_tight = evicts == 'noeviction' and limit and limit ~= '0'
+  and tonumber(string.match(memory, 'used_memory:(%d+)') or 0) > 0.9 * limit
+if limit == '0' or evicts == 'noeviction' then evicts = '' end
+local reply = {marker, string.format('%.0f', milliseconds()), run, refuses, up, evicts or '', process,
+  call('HGETALL', KEYS[4]), (is_full or is_tight) and 1 or 0}
+for _, node in ipairs(call('SMEMBERS', KEYS[2])) do
+  if call('EXISTS', ARGV[1] .. node) == 1 then
+    reply[#reply + 1] = node
+  elseif refuses == '' then
+    call('SREM', KEYS[2], node)
+  end
+end
+return reply
+""")
+
+# KEYS: the marker, the beats. ARGV: the origin, follows_ms, then pairs of a name and a beat.
+KEEP_BEATS = script(r"""
+local state, refusal = admit()
+if not state then return refusal end
+local function at_ms(beat) return tonumber(string.match(beat or '0', '^%d+')) end
+for i = 4, #ARGV - 1, 2 do
+  local stored = at_ms(call('HGET', KEYS[2], ARGV[i]))
+  if stored < tonumber(ARGV[3]) then return 0 end
+  if stored <= at_ms(ARGV[i + 1]) then call('HSET', KEYS[2], ARGV[i], ARGV[i + 1]) end
+end
+return 1
+""")
+
+# KEYS: the marker. ARGV: the fields of `JoinStore`.
+JOIN = script(r"""
+local data, epoch, compared = call('GET', KEYS[1]), ARGV[2], string.format('%.0f', milliseconds())
+if data then
+  local store, known, _, _, of, before = marker_of(data)
+  if not store then return {'L', data} end
+  if of == run or store ~= ARGV[1] then return data end
+  if tonumber(known) > tonumber(epoch) then epoch = known end
+  compared = before
+end
+return write_marker(ARGV[1], epoch, ARGV[3], ARGV[4], run, compared)
+""")
+
+# KEYS: the marker. ARGV: the fields of `ChangeState`, with '' for no change.
+CHANGE_STATE = script(r"""
+local state, incarnation, compared = admit()
+if not state then return incarnation end
+if incarnation ~= ARGV[3] then return 0 end
+if ARGV[5] ~= '' then incarnation = ARGV[5] end
+if ARGV[6] ~= '' then compared = string.format('%.0f', math.max(0, milliseconds() - ARGV[6])) end
+write_marker(ARGV[1], ARGV[2], ARGV[4], incarnation, run, compared)
+return 1
+""")
+
+# ARGV: the cursor, the page size, a pattern for the keys, the length of their prefix, how many bytes of each record to
+# read (0 for all), then `SumRecords.renews` and `purges_before_ms`.
+_SCAN = r"""
+local page = call('SCAN', ARGV[1], 'MATCH', ARGV[3], 'COUNT', ARGV[2])
+local from, last = tonumber(ARGV[4]) + 1, tonumber(ARGV[5]) - 1
+local overdue = milliseconds() - GRACE
+local purges_before = math.min(overdue + 1, tonumber(ARGV[7]))
+
+local function read(key)
+  local data = call('GETRANGE', key, 0, last)
+  if data == '' then return nil end
+  local expires = unpack('>I8', data, 27)
+  if ARGV[6] ~= '1' then
+    purge(key, expires, purges_before)
+  elseif expires > 0 and expires < overdue + GRACE * 0.75 then
+    call('PEXPIRE', key, string.format('%.0f', GRACE + HELD))
+  end
+  return not (expires > 0 and expires <= overdue) and data
+end
+"""
+
+SCAN_RECORDS = script(
+    _SCAN
+    + r"""
+local reply = {page[1]}
+for _, key in ipairs(page[2]) do
+  local data = read(key)
+  if data then
+    reply[#reply + 1] = string.sub(key, from)
+    reply[#reply + 1] = data
+  end
+end
+return reply
+"""
+)
+
+SUM_RECORDS = script(
+    _SCAN
+    + r"""
+local sums, reply = {}, {page[1]}
+for _, key in ipairs(page[2]) do
+  local data = read(key)
+  if data and compare(data, 3, NONE, 1) > 0 then
+    local partition = string.sub(key, from, from + 3)
+    local digest = redis.sha1hex(string.sub(key, from + 5) .. string.sub(data, 3, 26))
+    sums[partition] = ((sums[partition] or 0) + tonumber(string.sub(digest, 1, 12), 16)) % 2^48
+  end
+end
+for partition, sum in pairs(sums) do
+  reply[#reply + 1] = partition
+  reply[#reply + 1] = string.format('%.0f', sum)
+end
+return reply
+"""
+)
+
+READ_HINTS = script(r"""
+local page = call('HSCAN', KEYS[1], ARGV[1], 'COUNT', ARGV[2])
+local reply = {page[1]}
+for _, part in ipairs(page[2]) do reply[#reply + 1] = part end
+return reply
+""")
+
+# ARGV: pairs of a key and the stamp that was delivered.
+DROP_HINTS = script(r"""
+local dropped = 0
+for i = 1, #ARGV - 1, 2 do
+  local data = call('HGET', KEYS[1], ARGV[i])
+  if data and compare(data, 3, ARGV[i + 1], 1) <= 0 then dropped = dropped + call('HDEL', KEYS[1], ARGV[i]) end
+end
+return dropped
+""")
+
+# KEYS: the marker, the records. ARGV: the origin, a stamp for each record, `keeps_promises`, the incarnation.
+DROP_RECORDS = script(r"""
+local state, incarnation = admit()
+if not state then return incarnation end
+if ARGV[#ARGV - 1] ~= '' and ARGV[#ARGV - 1] ~= incarnation then return 0 end
+local dropped = 0
+for i = 2, #KEYS do
+  local data = call('GETRANGE', KEYS[i], 0, HEAD - 1)
+  if data ~= '' and compare(ARGV[#ARGV - 2] == '1' and highest_of(data) or string.sub(data, 3), 1, ARGV[i + 1], 1) <= 0
+  then
+    dropped = dropped + call('DEL', KEYS[i])
+    redis.pcall('ZREM', string.sub(KEYS[1], 1, -5) .. 'expiring', string.sub(KEYS[i], #KEYS[1] - 3))
+  end
+end
+return dropped
+""")
