@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import json
 import random
+from pathlib import Path
 from typing import Any
 
+import click
 import pytest
+from click.testing import CliRunner
 from document_clients import LOCK, FaultyStore, Machine
 
+import holdfast
+from holdfast.cli.engine_options import engine_options
 from holdfast.engines.document import Document, Throttled
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.link_operations import LinkOperations
@@ -16,7 +21,10 @@ from holdfast.engines.document.links import call_store
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.requests import Deadline
 from holdfast.engines.document.steps import Call, Pause, Wait
+from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
+from holdfast.jobs.records import JobRecords
+from holdfast.lab.servers import eventually
 from holdfast.model import NEVER_S, Change, Fence, State
 
 
@@ -200,3 +208,34 @@ def test_a_former_holder_that_writes_parts_late_does_not_harm_those_of_the_next(
         while True:
             reply = call_store(store, late.send(reply))
     assert Machine(store).call(new.engine.read("c", None)).entries == {"old": data, "new": data}
+
+
+def test_a_deleted_job_leaves_no_document() -> None:
+    store = MemoryStore(tells_time=False, waits=False, watches=True)
+    with holdfast.connect(store) as client:
+        records = JobRecords(client, "job", ttl_s=600.0)
+        _, share = records.enter(3, lambda state: records.members(state).join())
+        with share, records.lock("in"), records.publishers().join():
+            eventually(lambda: len(share.owned) == 3)
+        eventually(lambda: all('"claims"' not in one.text for one in store._documents.copy().values()))
+    with holdfast.connect(store) as client:
+        JobRecords(client, "job").delete_unused()
+        with pytest.raises(Misuse, match="there is no job"):
+            JobRecords(client, "job").delete_unused()
+    assert store.list("", "", 1.0) == ["holdfast"]
+
+
+@pytest.mark.parametrize(
+    ("words", "variable", "expected_s"), [([], None, 5), ([], "1m", 60), (["--patience", "9"], "1m", 9)]
+)
+def test_the_command_sets_the_patience(
+    words: list[str], variable: str | None, expected_s: float, tmp_path: Path
+) -> None:
+    @click.command()
+    @engine_options
+    def command(client: holdfast.Client) -> None:
+        assert client.session.patience_s == expected_s
+
+    words = ["--engine", f"sqlite:///{tmp_path / 'locks.db'}", *words]
+    result = CliRunner().invoke(command, words, env={"HOLDFAST_PATIENCE": variable}, catch_exceptions=False)
+    assert result.exit_code == 0

@@ -158,6 +158,7 @@ class JobRecords:
 
         Raises `Misuse` if the job does not exist, or if any process is still working on it.
         """
+        self.existing_state()  # so that a mistyped name leaves no queue behind
         with self.lock("job"):
             state = self.existing_state()
             members = len(self.members(state).members()) or len(self.publishers().members())
