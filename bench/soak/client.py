@@ -175,7 +175,7 @@ def _own(url: str) -> Own:
     stored = _memory(url) if url.startswith("memory:") else None
     for one in gc.get_objects():
         # A cache of a fixed size is no leak. Empty it, so that it does not count as growth while it fills.
-        if isinstance(one, functools._lru_cache_wrapper) and one.cache_parameters()["maxsize"] is not None:
+        if type(one) is functools._lru_cache_wrapper and one.cache_parameters()["maxsize"] is not None:
             one.cache_clear()
     gc.collect()
     process = Path("/proc/self")

@@ -11,7 +11,9 @@ from ...contract import Engine, Request
 from ...engines.common.queue_change import QueueChange
 from ...engines.document.client import DocumentClient
 from ...engines.document.engine import DocumentEngine
+from ...engines.document.requests import Deadline
 from ...engines.document.steps import Steps
+from ...engines.document.write_turns import Update
 from ...errors import HoldfastError
 from ...model import Snapshot, Turnstile
 from ...runtimes.threads import drive
@@ -95,7 +97,7 @@ def peek(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
         change.changed = False
         return change.look()
 
-    def body(client: DocumentClient, until: float) -> Steps[Snapshot]:
-        return client.change_queue(turnstile, look, until)
+    def body(client: DocumentClient, until: Deadline) -> Steps[Snapshot]:
+        return client.change_queue(Update(turnstile, look, until))
 
     return Request("look", body, lambda found: found)
