@@ -269,7 +269,7 @@ def test_evict_drops_who_holds_and_admits_the_next(on: Commands, client: holdfas
 
 def test_evict_drops_who_shares_the_lock_and_not_who_waits_for_it(on_sqlite: Commands) -> None:
     on = on_sqlite
-    holder = on.holding("x", "-n", "2", "--ttl", "3")
+    holder = on.holding("x", "-n", "2", "--ttl", "7")
     waiter = on.start("run", "x", "--", "true")
     eventually(lambda: on.look("x").admitted)  # the waiter has lock:x, and waits for the end of the share
     done = on.run("evict", "x")

@@ -193,7 +193,7 @@ def test_a_member_that_was_stopped_past_its_lease_is_refused_and_goes_on(jobs: J
     gate = jobs.folder / "gate"
     gate.touch()
     waits = logging("while [ -e gate ]; do sleep 0.02; done")
-    paused = jobs.start("--ttl", "4", "--workers", "1", "--partitions", "1", "--json", *waits, lines=[b"x"])
+    paused = jobs.start("--ttl", "7", "--workers", "1", "--partitions", "1", "--json", *waits, lines=[b"x"])
     eventually((jobs.folder / "log").exists)
     _stop_outside_of_writes(paused, jobs.url)
     gate.unlink()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -53,3 +55,33 @@ def test_a_lease_that_has_missed_a_renewal_stops_nothing_yet(grace_s: float, lef
     lease = lease_of(15)
     lease.remaining_s = left_s
     assert Child("mark", Limits(lease, grace_s), shares_group=False).follow_lease() == pytest.approx(0.5)
+
+
+def test_a_zombie_that_nobody_collects_holds_up_no_stop(supervisor: Supervisor) -> None:
+    child = supervisor.start(["sleep", "600"], os.environ, None, ())
+    with subprocess.Popen(["sleep", "600"], process_group=child.pid):
+        supervisor.stop(child, 0)
+        child.process.wait()
+        eventually(lambda: child.gone is not None and child.gone.is_set())
+
+
+CONTINUED_AT_THE_LAST_MOMENT = """
+import os, signal
+from holdfast.processes.supervisor import SUPERVISOR
+
+def continued_first(signum, raise_signal=signal.raise_signal):
+    os.kill(os.getpid(), signal.SIGCONT)
+    raise_signal(signum)
+
+signal.raise_signal = continued_first
+signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+with SUPERVISOR.in_charge(None, is_single=True):
+    os.kill(os.getpid(), signal.SIGTSTP)
+"""
+
+
+def test_fg_is_not_missed_just_before_holdfast_suspends_itself() -> None:
+    with subprocess.Popen([sys.executable, "-c", CONTINUED_AT_THE_LAST_MOMENT], process_group=0) as process:
+        status = os.waitpid(process.pid, os.WUNTRACED)[1]
+        process.kill()
+    assert status == 0

@@ -105,7 +105,8 @@ class Child:
             return self.has_ended()
         kills = monotonic() >= min(self.kill_at, self.deadline)
         self.is_killed = self.is_killed or (kills and not self.has_ended())
-        return self.family.end(table, kills=kills)
+        # Without a table, a zombie that nobody collects looks like a running process for ever.
+        return self.family.end(table, kills=kills) or (table is None and kills and self.has_ended())
 
 
 def shell_code(returncode: int) -> int:

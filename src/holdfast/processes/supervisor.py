@@ -262,9 +262,10 @@ class Supervisor:
                     break
                 was_quiet = is_quiet
                 time.sleep(PACE_S)
-            signal.signal(signum, signal.SIG_DFL)
-            if SIGNALS.asks_to_suspend():
+            # The signal is pending before the last look, since a SIGCONT after that look then discards it.
+            with blocked([signum]):
                 signal.raise_signal(signum)
+                signal.signal(signum, signal.SIG_DFL if SIGNALS.asks_to_suspend() else signal.SIG_IGN)
         finally:
             signal.signal(signum, self._suspend)
             self._is_suspending = False
