@@ -243,7 +243,11 @@ class News:
             watched.ahead, watched.moved_at = ahead, now
         if self._woken or watched.follows:
             return 5 * WAITING_S
-        return min(max(GROWTH * (now - watched.moved_at), watched.pace_s * ahead / 2), WAITING_S * (1 + ahead))
+        pause_s = max(GROWTH * (now - watched.moved_at), watched.pace_s * ahead / 2)
+        if self.line is not None and ahead:
+            # The waiter only has to join the line before its turn, and each one ahead needs several requests.
+            return min(max(pause_s, 2 * self.least_s * ahead), 1.5 * WAITING_S)
+        return min(pause_s, WAITING_S * (1 + ahead))
 
     def observe(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
         """Deliver the signals that follow from a new copy of a queue."""
