@@ -130,8 +130,8 @@ class Line:
                 log.exception("unexpected error while waiting for the previous client in a lock's queue")
                 self._drop_connection()
             with self._mutex:
-                self._is_idle = not self._has_left
-            if not self._is_idle:
+                self._is_idle = is_idle = not self._has_left
+            if not is_idle:
                 self._release()
         self._drop_connection()
 

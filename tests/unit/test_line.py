@@ -1,0 +1,34 @@
+"""The thread that waits on advisory locks shares its connection with the threads that release."""
+
+from __future__ import annotations
+
+import threading
+from unittest import mock
+
+from document_clients import LOCK
+
+from holdfast.engines.document.line import Line
+
+
+def test_a_claim_that_leaves_just_as_the_thread_is_done_is_released_once() -> None:
+    aheads, locks, has_left = iter(["ahead"]), mock.Mock(), threading.Event()
+    line = Line(lambda timeout_s: locks, lambda *place: next(aheads, ""), lambda turnstile: None)
+
+    class Mutex:
+        """Lets the claim leave when the line's thread first unlocks it."""
+
+        def __enter__(self) -> None:
+            pass
+
+        def __exit__(self, *error: object) -> None:
+            if threading.current_thread() is line._thread and not has_left.is_set():
+                has_left.set()
+                line.leave("a")
+
+    line._mutex = Mutex()  # type: ignore[assignment]
+    assert line.join(LOCK, "a", 0)
+    assert has_left.wait(60)
+    line._places.put(None)
+    assert line._thread is not None
+    line._thread.join(60)
+    assert locks.release.call_count == 1
