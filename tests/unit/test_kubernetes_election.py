@@ -22,6 +22,7 @@ from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Claim, State, Turnstile
 
 ELECTION = Turnstile("election", "e", 1, announces=True)
+SETTINGS = SimpleNamespace(host="http://fake", auth_settings=dict, ssl_ca_cert=None, verify_ssl=True, proxy=None)
 EPOCH = 1.8e9
 FAULTS_END, END = 400.0, 520.0
 DURATION_S, RENEW_DEADLINE_S, RETRY_S = 15, 10, 2
@@ -88,7 +89,6 @@ class Stepping(Machine):
 
 def ours(world: World) -> Process:
     """A candidate of holdfast, which starts anew whenever it has resigned, crashed or lost its lease."""
-    settings = SimpleNamespace(host="http://fake", auth_settings=dict, ssl_ca_cert=None, verify_ssl=True, proxy=None)
 
     def call(request: Any) -> Process:
         reply = None
@@ -109,7 +109,7 @@ def ours(world: World) -> Process:
             return None
 
     while True:
-        store = KubernetesStore(settings, namespace="n", lease="e")
+        store = KubernetesStore(SETTINGS, namespace="n", lease="e")
         store.api.request = world.request  # type: ignore[assignment]
         machine = Stepping(store)
         ttl_s = world.random.choice((2.0, 7.9, 15.0))
@@ -198,3 +198,23 @@ def test_one_leads_at_a_time_and_one_does_when_the_faults_are_over(
             changes.add((before[2], after[2]))
         assert terms[-1][1] > END, f"seed {seed}"
     assert {("holdfast", "client-go"), ("client-go", "holdfast")} <= changes
+
+
+@pytest.mark.parametrize("named", ["is missing", "is a rival's", "was used before"])
+def test_tokens_rise_when_an_election_moves_to_a_named_lease(named: str) -> None:
+    world = World(0)
+
+    def token(ahead_s: float, lease: str = "") -> int:
+        store = KubernetesStore(SETTINGS, namespace="n", lease=lease)
+        store.api.request = world.request  # type: ignore[assignment]
+        one = Machine(store, wall=EPOCH + ahead_s)
+        found: int = one.call(one.engine.enter(ELECTION, one.claim("a"), False)).token
+        one.call(one.engine.leave(ELECTION, "a", False))
+        return found
+
+    if named == "is a rival's":
+        world.request("POST", "", {"metadata": {"name": "e"}, "spec": {}})
+    elif named == "was used before":
+        token(0, "e")
+        world.leases = {"e": world.leases["e"]}
+    assert token(600) < token(0, "e") < token(0, "e")

@@ -49,13 +49,18 @@ class LeaseVersion(NamedTuple):
     """The id of the holder's claim, and the number of its renewals."""
 
     def __hash__(self) -> int:
-        return hash(self.metadata["resourceVersion"])
+        return hash(self.metadata.get("resourceVersion"))
+
+
+def absent(name: str) -> LeaseVersion:
+    """Return the version of a Lease that is yet to be created."""
+    return LeaseVersion({"name": name}, {}, None)
 
 
 def lease_of(name: str, key: str, text: str, version: LeaseVersion | None) -> dict[str, Any]:
     """Return the Lease ``name`` that stores the document ``key``, to replace ``version``."""
     # The metadata include the uid. Without it, an update would create a deleted Lease anew.
-    metadata, spec, renewal = version or LeaseVersion({"name": name}, {}, None)
+    metadata, spec, renewal = version or absent(name)
     labels = {**fields(metadata.get("labels")), KEY: label_of(key)}
     metadata = {**metadata, "labels": labels, "annotations": {**fields(metadata.get("annotations")), DOCUMENT: text}}
     holder = holder_in(text)
@@ -104,8 +109,13 @@ def with_rival(name: str, found: Document, last_token: int) -> Document:
 
     ``last_token`` is that of the election's usual place.
     """
-    empty = {"layout": LAYOUT, "name": f"election:{name}", "writes": 0, "recent": (), "token": last_token}
-    found = found._replace(text=found.text or json.dumps(empty))
+    queue: dict[str, Any] = {"layout": LAYOUT, "name": f"election:{name}", "writes": 0, "recent": (), "token": 0}
+    try:
+        queue |= json.loads(found.text or "{}")
+    except (ValueError, TypeError):
+        return found  # the engine refuses it
+    queue["token"] = max(queue["token"], last_token)
+    found = found._replace(text=json.dumps(queue))
     spec: dict[str, Any] = found.version.spec
     holder, first = spec.get("holderIdentity") or "", holder_in(found.text)
     renewals = int(hashlib.sha256(json.dumps(spec, sort_keys=True).encode()).hexdigest()[:13], 16)
@@ -119,7 +129,6 @@ def with_rival(name: str, found: Document, last_token: int) -> Document:
     ttl_s = spec.get("leaseDurationSeconds", 0) if holder else 0
     rival = {"id": RIVAL, "token": 1, "owner": holder, "inbox": "", "weight": 1, "capacity": 1, "admitted": True}
     rival |= {"ttl": ttl_s, "since": time_of(spec.get("acquireTime")), "ends": 0, "renewals": renewals}
-    queue = json.loads(found.text)
     waiting = [claim for claim in queue.get("claims", ()) if not claim.get("admitted")]
     # The engine takes a reported change only if it counts more writes.
     queue |= {

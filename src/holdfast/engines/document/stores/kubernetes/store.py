@@ -18,7 +18,7 @@ from ..http_date import seconds_of
 from .access import KUBECONFIG, ClientAccess, ClusterAccess, PodAccess
 from .api import ApiServer, fields
 from .kubeconfig import KubeconfigAccess
-from .lease import DOCUMENT, KEY, MOVED, PREFIX, document_in, holder_in, lease_of, tail_of, with_rival
+from .lease import DOCUMENT, KEY, MOVED, PREFIX, absent, document_in, holder_in, lease_of, tail_of, with_rival
 from .watch import LeaseWatch
 
 LISTING_S = 10.0
@@ -77,7 +77,7 @@ class KubernetesStore(DocumentStore):
         if found and found.text.startswith(MOVED):
             option = found.text.split('"')[3].removeprefix("of ")
             raise Misuse(f"other clients hold this election on a named Lease: add {option} to the URL")
-        return with_rival(name, found, self._moved[key]) if found and key in self._moved else found
+        return with_rival(name, found or Document("", absent(name)), self._moved[key]) if key in self._moved else found
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         until = monotonic() + timeout_s
