@@ -14,14 +14,17 @@ from document_clients import LOCK, FaultyStore, Machine
 from holdfast.clock import wall
 from holdfast.contract import TOMBSTONE_S
 from holdfast.doctor.document import judge
+from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.health import read_facts
 from holdfast.engines.document.names import LAYOUT_KEY, key_of
+from holdfast.engines.document.steps import Wait
 from holdfast.engines.document.stores.http_date import seconds_of
 from holdfast.engines.document.timing import EXACT, ROUGH
 from holdfast.engines.document.unused_queues import REST_WITHOUT_CLOCK_S, RETRY_S
+from holdfast.engines.document.write_turns import Update
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
-from holdfast.model import State, Turnstile
+from holdfast.model import Claim, State, Turnstile
 
 
 class Fleet(FaultyStore):
@@ -374,3 +377,33 @@ def test_a_client_that_saw_no_queue_long_ago_gets_a_token_above_one_that_is_dele
 
     monkeypatch.setattr(store, "write", overtaken)
     assert use(late) > token
+
+
+def test_a_renewal_does_not_ride_on_a_write_whose_stamp_is_older_than_its_request() -> None:
+    store = Fleet()
+    holder = store.machine()
+    holder.enter("a")
+    (request,) = holder.engine.renew([(LOCK, holder.claim("a"))])
+    renewal: Any = None
+
+    def paused(change: QueueChange, _: bool) -> None:
+        nonlocal renewal
+        store.let_pass(0.9)  # another thread asks for the renewal, before this one goes on
+        renewal = request.body(holder.client, holder.deadline())
+        assert isinstance(next(renewal), Wait)
+        change.enter(Claim("b", 1, 1.0, ""), False)
+
+    holder._run(holder.client.update(Update(LOCK, paused, holder.deadline())))
+    assert holder._run(renewal)["a"].state is State.ADMITTED
+    store.let_pass(9.8)
+    assert store.machine().enter("c", nowait=True) is State.BUSY
+
+
+def test_earlier_releases_can_go_by_a_clusters_clock_though_the_client_is_late() -> None:
+    """They take the time of Galera for exact: they trust the stored end, and delete a queue without the floor."""
+    store = Fleet(ROUGH)
+    late = store.machine(wall=store.shows - 20)
+    token = late.call(late.engine.enter(LOCK, late.claim("a"), False)).token
+    (claim,) = json.loads(store._documents[key_of("queue", "", LOCK.address)].text)["claims"]
+    told = math.floor(store.shows)
+    assert (claim["ends"], token) == (told + 10, told * 1e6)

@@ -108,7 +108,7 @@ class DocumentClient:
             if not change.changed and not (stamps and lacks_stamps(before, reading, moment.now)):
                 return Outcome(state, (reply, {}))
             replies: dict[Update[Any], Any] = {}
-            for rider in self._turns.riders(update):
+            for rider in self._turns.riders(update, moment.now):
                 with contextlib.suppress(OutcomeUnknown):  # it finds that out in its own turn
                     replies[rider] = rider.operate(change, may_be_done or rider.carrier is not update)
             after = before._replace(queue=change.after, last_token=change.last_token, tombstones=change.tombstones)

@@ -13,7 +13,7 @@ from ...model import Claim, Fence, Turnstile
 from ..common.cell_change import CellHead
 from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Renewal, Tombstone
 from .stamps import QueueState, end_of
-from .timing import DRIFT_SHARE, EXACT, SKEW_S, Reading, Timing
+from .timing import DRIFT_SHARE, EXACT, ROUGH, SKEW_S, Reading, Timing
 
 S = TypeVar("S")
 
@@ -141,12 +141,12 @@ def _dump_entry(entry: QueueEntry, shift_s: float) -> dict[str, Any]:
         fields["wanted"] = True
     if entry.renewals:
         fields["renewals"] = entry.renewals
-    # A stamp by an exact clock is stored as the lease's end. Earlier releases go by that on such a store. On others
-    # they ignore it, keep the pairs in "seen" until they renew the claim, and use only those of their own machine.
+    # Earlier releases go by "ends" on MySQL, also on a cluster, whose clock is rough. On other stores they ignore it,
+    # keep the pairs in "seen" until they renew the claim, and use only those of their own machine.
     stamps = entry.renewal.stamps
-    if stamps[0][0] == EXACT:
-        fields["ends"] = round(stamps[0][1] + claim.ttl_s, 6)
-    else:
+    if by_store := [at for clock, at in stamps if clock in (EXACT, ROUGH)]:
+        fields["ends"] = round(max(by_store) + claim.ttl_s, 6)
+    if stamps[0][0] != EXACT:
         fields["seen"] = [(clock, round(at, 6)) for clock, at in stamps]
     return fields
 

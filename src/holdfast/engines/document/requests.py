@@ -32,7 +32,8 @@ class Deadline:
         """Whether a request has failed since the last write that was answered. Reads then prove nothing."""
         self.resends = True
         """Whether a request that times out may be sent again, instead of being reported at once."""
-        self._clock, self._began = clock, now
+        self.began_at = now
+        self._clock = clock
         self._at = now + timeout_s
         self._limit = max(self._at, min(limit, now + LONGEST * timeout_s))
 
@@ -42,7 +43,7 @@ class Deadline:
 
     @property
     def age_s(self) -> float:
-        return self._clock() - self._began
+        return self._clock() - self.began_at
 
     def extend(self, share: float = 1.0) -> bool:
         """Leave ``share`` of the timeout from now on, as far as the limit allows. Return whether that is more."""

@@ -109,8 +109,7 @@ class Timing:
         now, reading, date = self.now(), self._reading, self._wall()
         if reading is not None:
             # A rough time is too coarse to order tokens, but it limits the harm of a wall clock that is late.
-            latest = reading.latest(now)
-            date = latest if reading.clock == EXACT else max(date, latest - SKEW_S)
+            date = reading.latest(now) if reading.clock == EXACT else max(date, reading.earliest(now))
         return QueueTime(now, date * 1e6)
 
 

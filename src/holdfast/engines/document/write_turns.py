@@ -81,11 +81,15 @@ class WriteTurns:
         finally:
             self._leave(turns, update)
 
-    def riders(self, carrier: Update[Any]) -> list[Update[Any]]:
-        """Return the waiting updates that the next write of ``carrier`` is to include."""
+    def riders(self, carrier: Update[Any], at: float) -> list[Update[Any]]:
+        """Return the waiting updates that the next write of ``carrier`` is to include.
+
+        The write is stamped with the time ``at``. A lease counts from its request, so no later request may ride.
+        """
         with self._mutex:
             turns = self._queues.get(carrier.turnstile.address)
-            found = [one for one in (turns.updates if turns else ()) if one.rides and one.done is None]
+            waiting = turns.updates if turns else ()
+            found = [one for one in waiting if one.rides and one.done is None and one.until.began_at <= at]
             for one in found:
                 one.carrier = carrier if one.carrier in (None, carrier) else self
             return found
