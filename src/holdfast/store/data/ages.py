@@ -60,7 +60,7 @@ def clock_trouble(name: str, replies: Mapping[str, ProbeReply]) -> str:
     if abs(ahead_ms) <= GRACE_MS // 4:
         return ""
     how = "ahead of" if ahead_ms > 0 else "behind"
-    return f"has a clock that is {abs(ahead_ms) / 60_000:,.0f} minutes {how} those of the other nodes: set it right"
+    return f"has a clock that is {abs(ahead_ms) / 60_000:,.0f} minutes {how} the nodes' median: check the clocks"
 
 
 class _Verdict(NamedTuple):

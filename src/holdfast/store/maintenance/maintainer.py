@@ -105,8 +105,8 @@ class StoreMaintainer(NodeSurvey):
                 "",
                 (
                     f"the store's replicas have not been repaired for {hours:.1f} hours, so a replica that "
-                    "missed a deletion may bring the value back. Repairs are automatic only while a client "
-                    f"is running. At other times, run `{map.command('repair')}` twice an hour"
+                    "missed a deletion may bring the value back if another one is down. Repairs are automatic only "
+                    f"while a client is running. At other times, run `{map.command('repair')}` twice an hour"
                 ),
             )
 

@@ -80,11 +80,11 @@ class NodeSurvey:
         for name, why in diagnosis.unusable.items():
             self.warn(name, f"node {name} {why}")
         for name in diagnosis.markers:
-            if why := clock_trouble(name, replies):
+            # Admin tools, which create no store, print warnings of their own.
+            if self._may_create_store and (why := clock_trouble(name, replies)):
                 self.warn(f"{name} clock", f"node {name} {why}")
             if why := eviction_trouble(replies[name], strict=access.map.strict):
                 health.set_aside(name, 3 * PROBE_S)
-                # Admin tools, which create no store, print a warning of their own.
                 if self._may_create_store:
                     self.warn(f"{name} evicts", f"node {name} {why}")
 
