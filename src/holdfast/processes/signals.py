@@ -48,6 +48,20 @@ def blocked(signums: Iterable[int]) -> Generator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
+@contextlib.contextmanager
+def forking() -> Generator[Callable[[], None]]:
+    """Yield a `preexec_fn`, so that a child that is forked in this block runs none of this process's handlers."""
+    handled = [signum for signum in range(1, 32) if callable(signal.getsignal(signum))]
+
+    def drop_handlers() -> None:
+        for signum in handled:
+            signal.signal(signum, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, handled)
+
+    with blocked(handled):
+        yield drop_handlers
+
+
 class SignalLog:
     """The handled signals that have arrived.
 
@@ -57,7 +71,7 @@ class SignalLog:
 
     def __init__(self) -> None:
         self.heard: set[int] = set()
-        self.was_kept = False
+        self.exits_as_command = False  # whether the exit code 130 may be merely a command's
         self._last_of_job_control = 0
         self._reader: int | None = None
         self._lock = threading.RLock()
@@ -70,7 +84,7 @@ class SignalLog:
         ends = os.pipe()
         for end in ends:
             os.set_blocking(end, False)
-        self.heard, self.was_kept = set(), True
+        self.heard.clear()
         self._reader, before = ends[0], signal.set_wakeup_fd(ends[1], warn_on_full_buffer=False)
         try:
             with handling(CONTINUING, lambda signum, frame: None):
@@ -117,7 +131,6 @@ def terminal_group() -> int | None:
 
 def pass_on_ctrl_c() -> None:
     """At a terminal, die of SIGINT after Python's clean-up. A calling script would go on after a mere exit code."""
-    is_code_of_command = SIGNALS.was_kept and signal.SIGINT not in SIGNALS.heard
-    if terminal_group() is not None and not is_code_of_command:
+    if terminal_group() is not None and (signal.SIGINT in SIGNALS.heard or not SIGNALS.exits_as_command):
         sys.excepthook = lambda kind, error, trace: None
         raise KeyboardInterrupt

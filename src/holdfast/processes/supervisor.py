@@ -25,7 +25,7 @@ from ..thread_queue import ThreadQueue
 from .child import Child, Limits
 from .guard import Guard
 from .process_table import MARKS, PACE_S, Family, ProcessTable, has_table, look_up, send
-from .signals import SIGNALS, SUSPENDING, blocked, handling, terminal_group
+from .signals import SIGNALS, SUSPENDING, blocked, forking, handling, terminal_group
 
 log = get_logger("holdfast.command")
 
@@ -65,7 +65,8 @@ class Supervisor:
         With ``is_single``, one command runs at a time, so an orphan that has cleared its environment is that command's.
         Among several commands, it is known by its group; at a terminal, only when all are stopped.
         """
-        self._client, self._is_single = client, is_single
+        self._client = client
+        self._is_single = SIGNALS.exits_as_command = is_single
         self._is_at_terminal = terminal_group() is not None
         # With process 1, the kernel ends all others.
         self._needs_guard = self._has_table and os.getpid() != 1
@@ -146,7 +147,8 @@ class Supervisor:
         now = monotonic()
         if self._forks_until < now + FORK_EVERY_S * FORKS_AT_ONCE:
             self._forks_until = max(self._forks_until, now) + FORK_EVERY_S
-            return subprocess.Popen(command, preexec_fn=os.getpid, **options)  # noqa: PLW1509
+            with forking() as drop_handlers:
+                return subprocess.Popen(command, preexec_fn=drop_handlers, **options)  # noqa: PLW1509
         with blocked(SUSPENDING):
             return subprocess.Popen(command, **options)
 
@@ -251,11 +253,12 @@ class Supervisor:
             # Processes of other users cannot be stopped, so this loop needs a limit.
             while (waited_s := monotonic() - began) < 10 * SUSPEND_S and SIGNALS.asks_to_suspend():
                 is_quiet, table = not self._starting, self._table()
+                is_due = waited_s > SUSPEND_S * (1 if is_quiet else 5)  # SIGSTOP must not hit the child of a vfork
                 for child in list(self._children):
                     for one in self._family(child).find(table):
                         if not one.is_stopped and one.pid not in stopped:
                             is_quiet = False
-                            if waited_s > SUSPEND_S:
+                            if is_due:
                                 stopped[one.pid] = child
                                 send(one.pid, signal.SIGSTOP)
                 if is_quiet and was_quiet:
@@ -267,8 +270,8 @@ class Supervisor:
                 signal.raise_signal(signum)
                 signal.signal(signum, signal.SIG_DFL if SIGNALS.asks_to_suspend() else signal.SIG_IGN)
         finally:
-            signal.signal(signum, self._suspend)
             self._is_suspending = False
+            signal.signal(signum, self._suspend)
             self._wake.put(None)
             for pid, child in stopped.items():
                 if child.limits is None or child.limits.lease.is_held:

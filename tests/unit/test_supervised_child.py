@@ -1,4 +1,4 @@
-"""The supervisor stops a command while its lease still lasts."""
+"""The supervisor starts a command cleanly, and stops it while its lease still lasts."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import pytest
 
 from holdfast.lab.servers import eventually
 from holdfast.processes.child import Child, Limits
+from holdfast.processes.signals import forking, handling
 from holdfast.processes.supervisor import Supervisor
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="it needs POSIX signals")
@@ -85,3 +86,13 @@ def test_fg_is_not_missed_just_before_holdfast_suspends_itself() -> None:
         status = os.waitpid(process.pid, os.WUNTRACED)[1]
         process.kill()
     assert status == 0
+
+
+def test_a_child_runs_no_handler_of_its_parent_before_its_command() -> None:
+    with handling([signal.SIGUSR1], lambda signum, frame: None), forking() as drop_handlers:
+
+        def signalled() -> None:
+            os.kill(os.getpid(), signal.SIGUSR1)
+            drop_handlers()
+
+        assert subprocess.run(["true"], preexec_fn=signalled, check=False).returncode == -signal.SIGUSR1
