@@ -75,12 +75,14 @@ class Desk(Commands):
         assert self.terminal is not None
         os.write(self.terminal, keys.encode())
 
-    def see(self, text: str) -> None:
+    def see(self, text: str) -> bytes:
+        """Wait for ``text``, and return what came before it."""
         assert self.terminal is not None
         while text.encode() not in self._screen:
             assert select.select([self.terminal], [], [], 60)[0], f"no {text!r} in {self._screen!r}"
             self._screen += os.read(self.terminal, 4096)
-        self._screen = self._screen.partition(text.encode())[2]
+        before, _, self._screen = self._screen.partition(text.encode())
+        return before
 
     def hang_up(self) -> None:
         if self.terminal is not None:
@@ -165,3 +167,25 @@ def test_a_hang_up_ends_every_step(desk: Desk) -> None:
     steps = [desk.pid(step) for step in STEPS]
     desk.hang_up()
     eventually(lambda: not any(map(is_running, steps)))
+
+
+BAR_BESIDE_A_QUESTION = """
+import os, subprocess, sys, types
+from holdfast.cli.progress import BarKeeper
+
+with subprocess.Popen(["sh", "-c", f"{sys.argv[1]}; echo; read _"], stdin=-1, stdout=-1) as asker:
+    asker.stdout.readline()
+    os.write(2, b"question")
+    with BarKeeper(types.SimpleNamespace(refresh=lambda: os.write(2, b"<bar>"))).aside(2):
+        pass
+    os.write(2, b"the end")
+"""
+
+
+@pytest.mark.parametrize(("asks", "is_kept"), [("exec 3< /dev/tty", True), ("stty -echo <&2", True), (":", False)])
+def test_the_bar_of_each_erases_no_question(desk: Desk, asks: str, is_kept: bool) -> None:
+    (desk.folder / "bar.py").write_text(BAR_BESIDE_A_QUESTION)
+    desk.log_in()
+    desk.type(shlex.join([sys.executable, "bar.py", asks]) + "\n")
+    desk.see("question")
+    assert (desk.see("the end") == b"") == is_kept

@@ -45,6 +45,7 @@ def test_the_bar_gives_way_only_to_output_on_the_screen_and_returns_at_once(
 ) -> None:
     monkeypatch.setattr("holdfast.cli.progress.REDRAW_S", 600)
     monkeypatch.setattr("holdfast.cli.progress.stat", SimpleNamespace(S_ISREG=lambda mode: not is_terminal))
+    monkeypatch.setattr("holdfast.cli.progress.is_terminal_asking", lambda: False)
     monkeypatch.setattr("os.isatty", lambda descriptor: is_terminal)
     with contextlib.closing(BarKeeper(SimpleNamespace(refresh=lambda: os.write(2, b"<bar>")))) as keeper:
         printer = OutputPrinter(keeper.aside)

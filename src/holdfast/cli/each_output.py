@@ -60,10 +60,8 @@ def progress() -> Generator[tuple[Callable[[JobProgress], None] | None, Aside | 
 
         def show(seen: JobProgress) -> None:
             task, over = bar.tasks[0], seen.done + seen.failed
-            if task.total is None:
-                # On the first update, reset the progress bar, so that items finished earlier do not
-                # inflate the speed that it shows.
-                bar.reset(task.id, total=seen.items, completed=over)
+            if task.total is None:  # Earlier items do not count for the speed. `reset` would also draw.
+                task.completed, task.start_time = over, bar.get_time()
             bar.update(task.id, total=seen.items, completed=over, description=described(seen, task.speed))
 
         with contextlib.closing(BarKeeper(bar)) as keeper:

@@ -11,6 +11,8 @@ import time
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 
+from ..clock import monotonic
+from ..processes.questions import is_terminal_asking
 from .streams import can_overwrite
 
 if TYPE_CHECKING:
@@ -48,13 +50,14 @@ def progress_bar(description: str, total: int | None = None, *, redraws: bool = 
 
 
 class BarKeeper:
-    """Redraws a bar until `close`, but never in the middle of other output."""
+    """Redraws a bar until `close`, but never in the middle of other output or over a command's question."""
 
     def __init__(self, bar: Progress) -> None:
         self._bar = bar
         self._lock = threading.Lock()
         self._erased = threading.Event()
-        self._is_closed = False
+        self._is_closed = self._was_asking = False
+        self._look_at = 0.0
         threading.Thread(target=self._redraw, name="holdfast-bar", daemon=True).start()
 
     @contextlib.contextmanager
@@ -64,6 +67,9 @@ class BarKeeper:
             yield
             return
         with self._lock:
+            if self._is_asking():
+                yield
+                return
             os.write(2, b"\r\033[2K")
             yield
             if os.isatty(target):
@@ -77,8 +83,15 @@ class BarKeeper:
                 time.sleep(PIPE_S)
             with self._lock:
                 self._erased.clear()
-                if not self._is_closed:
+                if not self._is_closed and not self._is_asking():
                     self._bar.refresh()
+
+    def _is_asking(self) -> bool:
+        """Look for a question, unless the last look was too recent for what it cost."""
+        if (began := monotonic()) >= self._look_at:
+            self._was_asking = is_terminal_asking()
+            self._look_at = began + min(REDRAW_S, 10 * (monotonic() - began))
+        return self._was_asking
 
     def close(self) -> None:
         with self._lock:
