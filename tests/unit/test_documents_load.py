@@ -239,3 +239,14 @@ def test_the_command_sets_the_patience(
     words = ["--engine", f"sqlite:///{tmp_path / 'locks.db'}", *words]
     result = CliRunner().invoke(command, words, env={"HOLDFAST_PATIENCE": variable}, catch_exceptions=False)
     assert result.exit_code == 0
+
+
+def test_waits_that_are_given_up_do_not_fill_a_queues_document() -> None:
+    store = FaultyStore()
+    store.most_bytes = 8000
+    one = Machine(store)
+    one.enter("holder")
+    for number in range(400):
+        one.call(one.engine.leave(LOCK, f"given up {number}", True))
+    assert one.enter("given up 399") is State.TOMBSTONED
+    assert one.enter("next") is State.WAITING

@@ -21,6 +21,9 @@ from .timing import DRIFT_SHARE, EXACT, JUMP_S, ROUGH, SKEW_S, Reading
 MOST_STAMPS = 5
 """How many stamps one renewal has at most. Beyond that, a new one replaces the last."""
 
+MOST_TOMBSTONES = 128
+"""How many tombstones a queue keeps. Older ones matter little, since the store refuses a write that is delayed."""
+
 HARMLESS_LAG_S = SKEW_S - 2 * JUMP_S
 """How far one server's clock may have gone back without its stamps seeming too old to the clients of the others."""
 
@@ -98,7 +101,7 @@ def stamped(state: QueueState, reading: Reading, now: float) -> QueueState:
             kept = () if reading.clock == EXACT else renewal.stamps[: MOST_STAMPS - 1]
             claims[id] = entry._replace(renewal=renewal._replace(stamps=(*kept, (reading.clock, latest))))
         queue = replace(queue, claims=claims)
-    tombstones = {id: one for id, one in state.tombstones.items() if one.until > now}
+    tombstones = {id: one for id, one in list(state.tombstones.items())[-MOST_TOMBSTONES:] if one.until > now}
     return state._replace(queue=queue, tombstones=tombstones or NO_TOMBSTONES)
 
 
