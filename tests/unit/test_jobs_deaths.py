@@ -226,3 +226,17 @@ def test_a_completion_whose_reply_was_lost_for_long_is_recorded_once(tmp_path: P
         summary = later.result()
         assert (summary.done, summary.refused, engine.losing) == (1, 0, 0)
         assert len(list(completions(JobRecords(client, JOB)))) == 1
+
+
+def test_a_callback_that_gets_no_thread_at_first_does_not_stall_the_job(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start, refusals = threading.Thread.start, [RuntimeError("can't start new thread")]
+
+    def refusing(thread: threading.Thread) -> None:
+        if thread.name == "holdfast-partition" and refusals:
+            raise refusals.pop()
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", refusing)
+    assert fleet.start(fleet.member(lines(3), partitions=1)).result().done == 3

@@ -132,7 +132,15 @@ class PartitionCallbacks(Generic[L]):
         while self._waiting and len(self._running) < MAX_RUNNING:
             held = self._waiting.popleft()
             self._running[held] = self._runtime.now()
-            self._runtime.spawn(self._call(held), "holdfast-partition")
+            call = self._call(held)
+            try:
+                self._runtime.spawn(call, "holdfast-partition")
+            except RuntimeError as error:  # No thread is free. Its entry in `_running` makes `check_at` due.
+                call.close()
+                self._waiting.appendleft(held)
+                if len(self._running) == 1:
+                    log.error("cannot run a callback of the partition set %s, will try again: %s", self._name, error)
+                return
 
     async def _call(self, held: HeldPartition[L]) -> None:
         try:
