@@ -442,3 +442,10 @@ def test_an_item_too_long_to_execute_is_named_briefly_and_not_tried_again(on_sql
     assert "(200,000 characters) failed with exit code 126 after 1 try: cannot run 'true'" in done.err
     assert "done here 1" in done.err
     assert len(done.err) < 1000
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits the length of one argument")
+def test_an_item_too_long_to_execute_does_not_fail_the_rest_of_its_batch(on_sqlite: Commands) -> None:
+    (on_sqlite.folder / "items").write_text("a\n" + "x" * 140_000 + "\nb\n")
+    options = ("--input", "items", "--partitions", "1", "--batch", "3", "-j1", "-k")
+    assert sorted(on_sqlite.run("each", "j", *options, "--", "echo", "{}").out.split()) == ["a", "b"]

@@ -42,7 +42,7 @@ class CommandOutcome:
     cut: tuple[int, ...] = ()
     stopped: bool = False
     note: str = ""
-    # Whether the command line is too long for the system, which no retry changes.
+    # Whether a single item is too long for the system, which no retry changes.
     too_long: bool = False
 
 
@@ -95,7 +95,7 @@ class RunningCommand:
                     stderr=stderr,
                 )
             except OSError as error:
-                return self._not_started(arguments[0], error)
+                return self._not_started(arguments[0], len(lines), error)
         outputs: tuple[str, ...] = ()
         cut: tuple[int, ...] = ()
         note = ""
@@ -148,10 +148,10 @@ class RunningCommand:
         SUPERVISOR.stop(self._child, GRACE_S)
         return True
 
-    def _not_started(self, name: bytes, error: OSError) -> CommandOutcome:
+    def _not_started(self, name: bytes, items: int, error: OSError) -> CommandOutcome:
         """Return the failure to start the program ``name``, or raise `CannotStart` if every item would fail so."""
         trouble = CannotStart(os.fsdecode(name), error)
         depends_on_items = self._command.placeholder in self._command.argv[0]
         if not depends_on_items and isinstance(error, (FileNotFoundError, PermissionError)):
             raise trouble from error
-        return CommandOutcome(trouble.code, note=str(trouble), too_long=error.errno == errno.E2BIG)
+        return CommandOutcome(trouble.code, note=str(trouble), too_long=items == 1 and error.errno == errno.E2BIG)
