@@ -55,6 +55,14 @@ def test_a_lock_is_acquired_in_a_new_store_whose_writes_take_three_seconds() -> 
     assert SlowStore().enter(40.0) is State.ADMITTED
 
 
+def test_also_on_aws_whose_clients_round_their_timeouts_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    aws, store = pytest.importorskip("holdfast.engines.document.stores.aws"), SlowStore()
+    clients, write = aws.AwsClients("s3", None, {}, "", "", bool), store.write
+    monkeypatch.setattr(clients, "_new", float)  # a client is just its timeout
+    monkeypatch.setattr(store, "write", lambda *args: write(*args[:-1], clients.get(args[-1])))
+    assert store.enter(40.0) is State.ADMITTED
+
+
 def test_one_lost_read_late_in_a_slow_operation_does_not_end_it(monkeypatch: pytest.MonkeyPatch) -> None:
     store = SlowStore()
 

@@ -52,8 +52,11 @@ class Deadline:
         return self._at > before
 
     def second_chance(self, share: float) -> bool:
-        """Extend the deadline if a request has just run into it and may be sent again. Return whether it may."""
-        if not self.resends or self.left_s > self.timeout_s / 10 or not self.extend(share):
+        """Extend the deadline if a request has timed out and may be sent again. Return whether it may.
+
+        A store may round a timeout down to half.
+        """
+        if not self.resends or self.left_s > self.timeout_s / 2 or not self.extend(share):
             return False
         self.is_failing = False
         return True

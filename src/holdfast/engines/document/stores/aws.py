@@ -22,7 +22,7 @@ from ...common.urls import StoreUrl
 from ..store import Throttled
 from .http_date import pause_of, seconds_of
 
-TIMEOUTS_S = (2, 8, 32)
+TIMEOUTS_S = (2, 4, 8, 16, 32)
 """boto3 has a timeout for each client and not for each call, so each of these gets a client."""
 
 CONNECTIONS = 16
