@@ -87,8 +87,7 @@ class BarKeeper:
                     self._bar.refresh()
 
     def _is_asking(self) -> bool:
-        """Look for a question, unless the last look was too recent for what it cost."""
-        if (began := monotonic()) >= self._look_at:
+        if (began := monotonic()) >= self._look_at:  # A look is slow with many commands.
             self._was_asking = is_terminal_asking()
             self._look_at = began + min(REDRAW_S, 10 * (monotonic() - began))
         return self._was_asking

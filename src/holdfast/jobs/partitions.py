@@ -154,7 +154,7 @@ class OwnedPartitions:
         """Return a task that can start now, if any. Loaded items go before loading more."""
         task: WorkerTask | None = None
         idle: list[int] = []
-        # First things first: other members take over our last partitions, and work there would delay them.
+        # Other members take over our last partitions, and work there would delay them.
         for partition, part in self._live.items():
             if part.closing or part.lost:
                 continue

@@ -1,6 +1,4 @@
-"""Reads a batch job's items from stdin or a file. A background thread does this, so work can begin
-while input still arrives.
-"""
+"""Reads a job's items in a background thread, so that work can begin while input still arrives."""
 
 from __future__ import annotations
 
@@ -18,11 +16,9 @@ from .job_input import JobInput
 
 
 def start_reading(stream: IO[bytes], tell: Callable[[str], None], *, null: bool = False) -> JobInput:
-    """Start reading a batch job's items from ``stream`` in a background thread. Return a `JobInput` that
-    fills up as the thread reads.
+    """Return a `JobInput` that fills up with the lines of ``stream``. ``tell`` gets warnings about doubtful ones.
 
-    Each line is one item. With ``null=True``, items are separated by NUL bytes instead, and all other bytes are kept.
-    ``tell`` is called with warnings about suspicious lines, such as one that ends with a space.
+    With ``null``, items are separated by NUL bytes instead, and all other bytes are kept.
     """
     given = JobInput(is_complete=False)
     arguments = (given, _own_stream(stream), tell, null)
@@ -46,16 +42,10 @@ def _read(given: JobInput, stream: BufferedIOBase, tell: Callable[[str], None], 
 
 
 def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
-    """Return a separate stream that reads the same file as ``stream``, through a duplicate of its file descriptor.
-
-    A stream cannot be closed while a thread is blocked reading it, so Python would hang at exit if the reader
-    thread used ``stream`` itself.
-    """
+    """Duplicate ``stream``: Python would hang at exit, closing it while a thread is blocked reading it."""
     try:
         return io.BufferedReader(io.FileIO(os.dup(stream.fileno())), BLOCK_BYTES)
-    except (OSError, AttributeError):
-        # `stream` has no file descriptor to duplicate. It is then an in-memory stream, whose reads never block,
-        # so it can be used as it is.
+    except (OSError, AttributeError):  # A stream in memory never blocks.
         return cast(BufferedIOBase, stream)
 
 

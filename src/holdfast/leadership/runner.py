@@ -1,8 +1,4 @@
-"""Keep a command running on exactly one of the machines that run this code. POSIX only.
-
-One thread makes all decisions. It sleeps until a signal arrives, a child process ends, the command sends a message,
-or a timer runs out.
-"""
+"""Keep a command running on exactly one of the machines that run this code. POSIX only."""
 
 from __future__ import annotations
 
