@@ -30,6 +30,8 @@ class Renewal(NamedTuple):
     """Pairs of a clock's name and a time on it by which the renewal had been made."""
     is_witnessed: bool = False
     """Whether the client saw the queue without this renewal shortly before."""
+    stored_end: float | None = None
+    """The date that its writer stored as the lease's end."""
 
 
 NEW_RENEWAL = Renewal()

@@ -144,7 +144,9 @@ def _dump_entry(entry: QueueEntry, shift_s: float) -> dict[str, Any]:
     # Earlier releases go by "ends" on MySQL, also on a cluster, whose clock is rough. On other stores they ignore it,
     # keep the pairs in "seen" until they renew the claim, and use only those of their own machine.
     stamps = entry.renewal.stamps
-    if by_store := [at for clock, at in stamps if clock in (EXACT, ROUGH)]:
+    if stamps[0][0] != EXACT and entry.renewal.stored_end is not None:
+        fields["ends"] = entry.renewal.stored_end  # or each new stamp would put it off
+    elif by_store := [at for clock, at in stamps if clock in (EXACT, ROUGH)]:
         fields["ends"] = round(max(by_store) + claim.ttl_s, 6)
     if stamps[0][0] != EXACT:
         fields["seen"] = [(clock, round(at, 6)) for clock, at in stamps]
@@ -179,7 +181,8 @@ def _load_entry(fields: dict[str, Any], known: QueueState, reading: Reading, shi
     if before is not None and (before.token, before.renewals) == (token, renewals):
         renewal = before.renewal._replace(stamps=stamps)
     else:
-        renewal = Renewal(now + ttl_s * (1 + DRIFT_SHARE), stamps, is_witnessed=now - known.seen_at < SKEW_S)
+        is_witnessed = now - known.seen_at < SKEW_S
+        renewal = Renewal(now + ttl_s * (1 + DRIFT_SHARE), stamps, is_witnessed, fields["ends"])
     payload = base64.b64decode(fields.get("payload", ""))
     return QueueEntry(
         Claim(id, fields["weight"], ttl_s, fields["inbox"], fields["owner"], payload),
