@@ -189,3 +189,30 @@ def test_the_bar_of_each_erases_no_question(desk: Desk, asks: str, is_kept: bool
     desk.type(shlex.join([sys.executable, "bar.py", asks]) + "\n")
     desk.see("question")
     assert (desk.see("the end") == b"") == is_kept
+
+
+def test_a_question_after_ctrl_z_and_bg_gets_its_answer_after_fg(desk: Desk) -> None:
+    desk.log_in()
+    desk.type(line("run", "sh", "-c", "echo $$ > asker.pid; read answer; echo got $answer") + "\n")
+    desk.pid("asker")
+    desk.type("\x1a")
+    desk.see("Stopped")
+    for _ in range(3):
+        desk.type("bg\n")
+        desk.see("Stopped")
+    desk.type("fg\nyes\n")
+    desk.see("got yes")
+
+
+@pytest.mark.parametrize("verb", VERBS)
+def test_a_signal_that_another_thread_receives_is_obeyed(desk: Desk, verb: str) -> None:
+    """That happens if SIGCONT follows at once, as from systemd, from `timeout`, and at a hang-up."""
+    process = desk.start(*VERBS[verb], "sh", "step", "plain", "{}")
+    step = desk.pid("plain")
+    eventually(lambda: Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()[0] == "S")
+    threads = {int(one.name) for one in Path(f"/proc/{process.pid}/task").iterdir()} - {process.pid}
+    for thread in threads:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(thread, signal.SIGTERM)  # Linux prefers the thread that is named
+            break
+    eventually(lambda: not is_running(step))

@@ -19,6 +19,7 @@ ENDING = signals_named("SIGINT", "SIGTERM", "SIGHUP")
 ASKING_TO_END = (*ENDING, *signals_named("SIGQUIT"))
 SUSPENDING = signals_named("SIGTSTP", "SIGTTIN", "SIGTTOU")
 CONTINUING = signals_named("SIGCONT")
+WAKING = signals_named("SIGURG")
 
 
 @contextlib.contextmanager
@@ -87,7 +88,7 @@ class SignalLog:
         self.heard.clear()
         self._reader, before = ends[0], signal.set_wakeup_fd(ends[1], warn_on_full_buffer=False)
         try:
-            with handling(CONTINUING, lambda signum, frame: None):
+            with handling(CONTINUING + WAKING, lambda signum, frame: None):
                 yield
         finally:
             signal.set_wakeup_fd(before)
@@ -103,6 +104,9 @@ class SignalLog:
                 self.heard.add(signum)
                 if signum in SUSPENDING + CONTINUING:
                     self._last_of_job_control = signum
+                if signum not in WAKING:
+                    # If another thread got the signal, the main thread sleeps on in `waitpid`, and calls no handler.
+                    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
 
     def asks_to_end(self) -> bool:
         if self._reader is None:

@@ -269,6 +269,10 @@ class Supervisor:
             with blocked([signum]):
                 signal.raise_signal(signum)
                 signal.signal(signum, signal.SIG_DFL if SIGNALS.asks_to_suspend() else signal.SIG_IGN)
+            # After `bg`, a question stops its command at once, while this call ignores SIGTTIN. Let it ask again.
+            table = self._table()
+            for child in list(self._children):
+                stopped |= {one.pid: child for one in self._family(child).find(table) if one.group in (0, os.getpgrp())}
         finally:
             self._is_suspending = False
             signal.signal(signum, self._suspend)
