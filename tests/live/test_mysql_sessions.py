@@ -184,7 +184,7 @@ def test_a_greeting_that_is_not_mysqls_is_an_outage(greeting: bytes) -> None:
             MySqlStore(f"mysql://u@127.0.0.1:{listener.getsockname()[1]}/test").read("x", 60)
 
 
-def wait_in_threads(account: Account, threads: ThreadPoolExecutor, clients: list[holdfast.Client]) -> list[Any]:
+def wait_in_threads(account: Account, threads: ThreadPoolExecutor, clients: list[Any]) -> list[Any]:
     """Queue the clients for the lock ``x``, which is held, in their order. They would renew after 20 minutes."""
     waits = list[Any]()
     for client in clients:
