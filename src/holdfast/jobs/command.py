@@ -82,11 +82,15 @@ class JobCommand:
         if os.name == "nt":
             limit = WINDOWS_BYTES
         else:
-            fixed += [os.fsencode(f"{name}={value}") for name, value in environment_for_command().items()]
+            fixed += [os.fsencode(f"{name}={value}") for name, value in self.environment.items()]
             system = os.sysconf("SC_ARG_MAX")  # -1 if there is no limit
             limit = (min(system, MOST_BYTES) if system > 0 else MOST_BYTES) - SPARE_BYTES
         times = self._protected[0].count(ITEM) or 1
         return max(0, limit - sum(len(one) + ARGUMENT_BYTES for one in fixed)) // times
+
+    @cached_property
+    def environment(self) -> dict[str, str]:
+        return environment_for_command()
 
     @cached_property
     def inherited_files(self) -> tuple[int, ...]:

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from ..errors import Misuse
 from ..processes.cannot_start import CannotStart
 from ..processes.child import Child, Limits, shell_code
-from ..processes.environment import environment_for_command
 from ..processes.process_table import PACE_S
 from ..processes.signals import SIGNALS
 from ..processes.supervisor import SUPERVISOR
@@ -87,7 +86,7 @@ class RunningCommand:
             try:
                 child = self._child = SUPERVISOR.start(
                     arguments,
-                    {**environment_for_command(), **environment},
+                    {**self._command.environment, **environment},
                     limits,
                     self._command.inherited_files,
                     stdin=subprocess.DEVNULL,

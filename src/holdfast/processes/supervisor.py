@@ -144,9 +144,9 @@ class Supervisor:
         # A child that Ctrl-Z stops between vfork and exec freezes this process, and with it the terminal. A
         # `preexec_fn` makes Python use fork, which is safe but slow. Commands that come too fast for it start with
         # those signals blocked: `_suspend` stops them all the same, but in the background their questions fail.
-        now = monotonic()
-        if self._forks_until < now + FORK_EVERY_S * FORKS_AT_ONCE:
-            self._forks_until = max(self._forks_until, now) + FORK_EVERY_S
+        now, burst_s = monotonic(), FORK_EVERY_S * FORKS_AT_ONCE
+        self._forks_until = min(max(self._forks_until, now) + FORK_EVERY_S, now + 2 * burst_s)
+        if self._is_single or self._forks_until < now + burst_s:
             with forking() as drop_handlers:
                 return subprocess.Popen(command, preexec_fn=drop_handlers, **options)  # noqa: PLW1509
         with blocked(SUSPENDING):
@@ -168,7 +168,10 @@ class Supervisor:
         one that asked this process to end.
         """
         code = child.process.wait()
-        if code < 0 or SIGNALS.asks_to_end() or (child.limits is not None and not child.limits.lease.is_held):
+        # Asking costs system calls, which the many successes of `each` are spared where Ctrl-C cannot reach them.
+        may_be_interrupted = code != 0 or child.shares_group or self._is_single
+        is_interrupted = may_be_interrupted and SIGNALS.asks_to_end()
+        if code < 0 or is_interrupted or (child.limits is not None and not child.limits.lease.is_held):
             self.stop(child, grace_s)
         with self._lock:
             if (gone := child.gone) is None:
