@@ -91,7 +91,7 @@ def runs_anywhere(text: str, files: set[str]) -> bool:
 def check_command(words: list[str]) -> None:
     """Let click read what follows ``holdfast``, and do nothing of it. Raises `click.UsageError`."""
     command: click.Command | None = holdfast
-    context, name = click.Context(holdfast, info_name="holdfast"), "holdfast"
+    context, name = click.Context(holdfast, info_name="holdfast", **holdfast.context_settings), "holdfast"
     while isinstance(command, click.Group) and words and not words[0].startswith("-"):
         found, command, words = command.resolve_command(context, words)
         assert command is not None
