@@ -141,15 +141,16 @@ class Supervisor:
         if not child.shares_group:
             # Without a terminal, its question fails with a message. In a group of its own, it would hang.
             return subprocess.Popen(command, start_new_session=True, **options)
-        # A child that Ctrl-Z stops between vfork and exec freezes this process, and with it the terminal. A
-        # `preexec_fn` makes Python use fork, which is safe but slow. Commands that come too fast for it start with
-        # those signals blocked: `_suspend` stops them all the same, but in the background their questions fail.
+        # A child that job control stops between vfork and exec freezes this process, and with it the terminal. A
+        # `preexec_fn` makes Python use fork, which is safe but slow. Other commands start with those signals blocked
+        # that may come: `_suspend` stops them all the same. With SIGTTIN blocked, a question in the background fails.
         now, burst_s = monotonic(), FORK_EVERY_S * FORKS_AT_ONCE
         self._forks_until = min(max(self._forks_until, now) + FORK_EVERY_S, now + 2 * burst_s)
-        if self._is_single or self._forks_until < now + burst_s:
+        is_fast = self._forks_until >= now + burst_s
+        if self._is_single or (not is_fast and terminal_group() != os.getpgrp()):
             with forking() as drop_handlers:
                 return subprocess.Popen(command, preexec_fn=drop_handlers, **options)  # noqa: PLW1509
-        with blocked(SUSPENDING):
+        with blocked(SUSPENDING if is_fast else [signal.SIGTSTP]):
             return subprocess.Popen(command, **options)
 
     def stop(self, child: Child, grace_s: float) -> None:
