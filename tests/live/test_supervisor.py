@@ -191,17 +191,17 @@ def test_the_bar_of_each_erases_no_question(desk: Desk, asks: str, is_kept: bool
     assert (desk.see("the end") == b"") == is_kept
 
 
-def test_a_question_after_ctrl_z_and_bg_gets_its_answer_after_fg(desk: Desk) -> None:
+def test_a_question_after_ctrl_z_and_bg_stops_the_whole_job_again(desk: Desk) -> None:
     desk.log_in()
     desk.type(line("run", "sh", "-c", "echo $$ > asker.pid; read answer; echo got $answer") + "\n")
-    desk.pid("asker")
+    job = os.getpgid(desk.pid("asker"))
     desk.type("\x1a")
     desk.see("Stopped")
+    desk.type("echo back=$((1+1))\n")
+    desk.see("back=2")
     for _ in range(3):
-        desk.type("bg\n")
-        desk.see("Stopped")
-    desk.type("fg\nyes\n")
-    desk.see("got yes")
+        os.killpg(job, signal.SIGCONT)  # This is `bg`. Bash can miss a stop that follows its own at once.
+        eventually(lambda: is_stopped(job))
 
 
 @pytest.mark.parametrize("verb", VERBS)

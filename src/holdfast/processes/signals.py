@@ -73,7 +73,7 @@ class SignalLog:
     def __init__(self) -> None:
         self.heard: set[int] = set()
         self.exits_as_command = False  # whether the exit code 130 may be merely a command's
-        self._last_of_job_control = 0
+        self._last_of_job_control = self._wakes = 0
         self._reader: int | None = None
         self._lock = threading.RLock()
 
@@ -105,8 +105,17 @@ class SignalLog:
                 if signum in SUSPENDING + CONTINUING:
                     self._last_of_job_control = signum
                 if signum not in WAKING:
-                    # If another thread got the signal, the main thread sleeps on in `waitpid`, and calls no handler.
-                    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
+                    self._wakes = 20
+
+    def wake_main_thread(self) -> None:
+        """Interrupt the main thread in each of the next calls after a signal.
+
+        It sleeps on in `waitpid`, and calls no handler, if another thread got the signal or it came just before.
+        """
+        self.read()
+        if self._wakes > 0:
+            self._wakes -= 1
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
 
     def asks_to_end(self) -> bool:
         if self._reader is None:

@@ -230,7 +230,7 @@ class Supervisor:
                 self._wake.get(look_s)
             while not self._wake.is_empty():
                 self._wake.get()
-            SIGNALS.read()
+            SIGNALS.wake_main_thread()
             self.reap()
             with self._lock:
                 if not self._children:
