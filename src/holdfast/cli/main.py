@@ -14,6 +14,7 @@ import click
 from ..errors import HoldfastError
 from .output import EXIT_CODES, exit_code, printable, say
 from .streams import discard_output, prepare_streams
+from .threads import end_if_scarce, prepare_threads
 from .verbs import VerbGroup
 
 VERBS = {
@@ -124,6 +125,9 @@ def run() -> None:
     except MemoryError:
         say("there is not enough memory for this input")
         sys.exit(1)
+    except RuntimeError as trouble:
+        end_if_scarce(trouble)
+        raise
     except OSError as trouble:  # for example a full disk
         discard_output()
         say(f"error with {trouble.filename or 'input or output'}: {trouble.strerror or trouble}")
@@ -131,8 +135,9 @@ def run() -> None:
 
 
 def _prepare() -> None:
-    """Set up the standard streams and logging of this process."""
+    """Set up the standard streams, threads and logging of this process."""
     prepare_streams()
+    prepare_threads()
     if "_HOLDFAST_COMPLETE" in os.environ:  # a shell asks how to complete a word
         importlib.import_module(".completion", __package__)
     warnings = logging.StreamHandler()

@@ -242,7 +242,11 @@ class ThreadRuntime:
                 ended.set()
                 done.put(None)
 
-        self.spawn(whole(), "holdfast-cleanup")
+        work = whole()
+        try:
+            self.spawn(work, "holdfast-cleanup")
+        except RuntimeError:  # no thread is free
+            await work
         until = self.now() + timeout_s
         interrupt: BaseException | None = None
         while not ended.is_set():
