@@ -7,6 +7,7 @@ from store_access import BEGIN_S, put
 from store_programs import GRACE_S, Program, Store
 
 from holdfast.store.data.record import ABSENT, GRACE_MS, HELD_MS
+from holdfast.store.data.requests import ChangeState
 from holdfast.store.maintenance.status import status_of
 
 
@@ -44,6 +45,31 @@ def test_a_value_whose_tombstones_are_gone_is_outvoted(how: str, verb: str) -> N
         assert program.call("get", None if verb == "get" else 9) is None
     store.repair()
     assert store.nodes.holders(store.map, "k") == (dict.fromkeys("abc", expected) if expected else {})
+
+
+@pytest.mark.parametrize("before", [None, b"0"])
+def test_a_write_that_has_outvoted_a_leftover_with_a_token_survives_the_next_outage(before: bytes | None) -> None:
+    store = Store()
+    with_a_leftover(store, "no repairs")
+    if before:
+        put(store.nodes, store.map, "k", before, store.nodes.now_ms() * 1000, *{*"abc"} - {store.first})
+    Program(store.nodes, store.map, 2).call("set", b"new", None)
+    store.nodes.down = {store.last}
+    assert Program(store.nodes, store.map, 3).get() == b"new"
+
+
+def test_one_node_whose_clock_was_ahead_does_not_outvote_two_that_answer() -> None:
+    store = Store()
+    nodes = store.nodes
+    (missed,) = {*"abc"} - {store.first, store.last}
+    marker = nodes.marker(missed)
+    assert marker is not None
+    nodes.ahead_ms[missed] = 2 * GRACE_MS
+    nodes.do(missed, ChangeState(store.map.origin, marker.incarnation, marker.state, age_ms=0))
+    nodes.ahead_ms.clear()
+    put(nodes, store.map, "k", b"5", nodes.now_ms() * 1000, store.first, store.last)
+    nodes.now_s += GRACE_S
+    assert store.program.get() == b"5"
 
 
 @pytest.mark.parametrize("other", ["answers", "is down", "lost its data"])

@@ -103,6 +103,11 @@ class NodeAges:
         self._verdict = _Verdict(suspects, outdated, self._now() + JUDGED_S)
         return outdated
 
+    @property
+    def with_data(self) -> Collection[str]:
+        """The nodes that had their data when they last answered."""
+        return self._compared_ms.keys()
+
     def is_outdated(self, name: str) -> bool:
         """Return whether a recent probe has shown that a node is outdated."""
         return name in (self._judged() or ())

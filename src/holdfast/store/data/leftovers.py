@@ -2,7 +2,7 @@
 
 An acknowledged write is on a write quorum, and so was an acknowledged deletion. So a *leftover* is on too few nodes to
 be an acknowledged write, and a quorum without those nodes knows the truth. To believe any one quorum is always safe, so
-the clocks decide only when it is worth asking.
+while one is left, the clocks decide only when it is worth asking.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from .ages import NodeAges, lagging
 from .map import Sets, StoreMap
-from .record import GRACE_MS, NONE, Record, newest_of
+from .record import GRACE_MS, NONE, Record, WriteStamp, newest_of
 
 LEAST_DATED = 10**15
 """Counters below this are no times: earlier releases counted from 1."""
@@ -35,7 +35,9 @@ def sift(
         if not is_old or not others or len(holders.intersection(sets[0])) >= map.covering:
             return frozenset()
         if any(len(others.intersection(names)) < map.write for names in sets):
-            # Without a quorum, one node is proof enough if a comparison would have brought it the value.
+            if len(others.union(ages.with_data).intersection(sets[0]) - holders) >= map.write:
+                return holders
+            # If no quorum is left to ask, one node is proof enough if a comparison would have brought it the value.
             times_ms = ages.by_one_clock(compared_ms)
             empty_ms = max((times_ms[name] for name in others if records[name].stamp == NONE), default=0)
             is_dated = len(sets) == 1 and newest.stamp.counter > LEAST_DATED
@@ -43,6 +45,9 @@ def sift(
                 return holders
         for name in holders:
             del records[name]
-        for name in others:
-            if records[name].stamp == NONE:  # the next write has to exceed the leftover, whose node may refuse it
-                records[name] = records[name]._replace(fence=max(records[name].fence, newest.highest))
+        records.update(above(records, newest.highest))
+
+
+def above(records: Mapping[str, Record], outvoted: WriteStamp) -> dict[str, Record]:
+    """Return ``records`` fenced at ``outvoted``. The next write has to exceed that, or lose once a node is down."""
+    return {name: record._replace(fence=max(record.fence, outvoted)) for name, record in records.items()}

@@ -17,10 +17,10 @@ from functools import partial
 
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, Unavailable
 from ..data.ages import away_too_long
-from ..data.leftovers import may_have_leftovers, sift
+from ..data.leftovers import above, may_have_leftovers, sift
 from ..data.map import StoreMap
 from ..data.marker import VOTES_HOLD_S
-from ..data.record import GRACE_MS, Record, RecordKey, WriteStamp, client_writer
+from ..data.record import GRACE_MS, Record, RecordKey, WriteStamp, client_writer, highest_stamp
 from ..data.requests import OUT_OF_MEMORY, Answers, FetchNewMap, NodeRequests, Operation, ProbeNode, Round, all_answered
 from ..transport.node_health import NodeHealth
 from .read_poll import ForgotData, QuorumPoll, ReadPoll
@@ -178,7 +178,7 @@ class OperationRun:
             with suppress(Unavailable, Misuse):
                 found = yield from self._ask_others(doubted).read([keys[index] for index in indexes], heads=heads)
                 for index, records in zip(indexes, found, strict=True):
-                    poll.found[index] = records
+                    poll.found[index] = above(records, highest_stamp(poll.found[index].values()))
         return poll.found
 
     def _doubts(
