@@ -148,8 +148,8 @@ class MemoryAccess:
     def now(self) -> float:
         return self.nodes.now_s
 
-    async def execute(self, talk: Operation[T]) -> T:
-        return self.nodes.run(talk)
+    async def execute(self, operation: Operation[T]) -> T:
+        return self.nodes.run(operation)
 
     async def sleep(self, delay_s: float) -> None:
         self.nodes.now_s += delay_s
