@@ -67,7 +67,7 @@ def test_a_zombie_that_nobody_collects_holds_up_no_stop(supervisor: Supervisor) 
 
 
 CONTINUED_AT_THE_LAST_MOMENT = """
-import os, signal
+import holdfast, os, signal
 from holdfast.processes.supervisor import SUPERVISOR
 
 def continued_first(signum, raise_signal=signal.raise_signal):
@@ -76,7 +76,7 @@ def continued_first(signum, raise_signal=signal.raise_signal):
 
 signal.raise_signal = continued_first
 signal.signal(signal.SIGTSTP, signal.SIG_DFL)
-with SUPERVISOR.in_charge(None, is_single=True):
+with SUPERVISOR.in_charge(holdfast.connect("memory://"), is_single=True):
     os.kill(os.getpid(), signal.SIGTSTP)
 """
 

@@ -7,10 +7,11 @@ import sys
 import click
 
 from ..model import ClaimView
-from ..status.evict import evict, find_claims
+from ..status.evict import TIMEOUT_S, evict, find_claims
 from ..sync import Client
 from .engine_options import looking_options
 from .output import printable, say
+from .parameters import DURATION
 from .verbs import Verb
 
 HELP = """\
@@ -21,8 +22,9 @@ Take the lock NAME away from the process that holds it. This helps if the proces
   holdfast evict catalog --kind rwlock --token 1795487048451894
   holdfast evict nightly --all                   # also remove the processes that wait; they queue again
 
-The next process in the queue gets the lock at once. The evicted holder learns of the eviction when it renews its lease.
-Until then it may still act, and is refused only by cells and by other resources that check fencing tokens.
+`holdfast run`, `lead` and `each` first get --timeout to stop their commands. Any other holder loses the lock at once,
+and learns of it when it renews its lease. Until then it may still act, and is refused only by cells and by other
+resources that check fencing tokens.
 
 \b
 Exit code: 1 if nobody holds the lock.
@@ -55,8 +57,16 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
         "running will queue again."
     ),
 )
+@click.option(
+    "--timeout",
+    type=DURATION,
+    default=f"{TIMEOUT_S:g}s",
+    show_default=True,
+    metavar="TIME",
+    help="Wait at most TIME for the holder to stop its commands. With 0, evict it at once.",
+)
 @looking_options
-def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
+def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool, timeout: float) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
         # `holdfast run --shared` and `holdfast run -n` hold a second lock, shared:NAME. If that lock has holders, evict
@@ -68,7 +78,7 @@ def command(client: Client, name: str, kind: str, token: int | None, include_wai
         sys.exit(1)
     evicted: list[ClaimView] = []
     try:
-        evicted.extend(evict(client, chosen))
+        evicted.extend(evict(client, chosen, timeout))
     finally:  # print only after evicting, so that an output error cannot stop the evictions halfway
         for claim in evicted:
             click.echo(f"evicted {printable(claim.owner)} (token {claim.token})")

@@ -52,7 +52,7 @@ class Session(EngineClient):
         # Whether to subscribe to the server's notifications before acquiring the first lock. Engines that tie locks to
         # a connection or session report a lost lock only that way.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
-        self._numbers = itertools.count(1)
+        self.numbers = itertools.count(1)
         # A function that returns whether the current thread is the one that reads the server's replies. That thread
         # would deadlock if it waited for a reply, for example in a finalizer that releases a lock.
         self._receives_replies: Callable[[], bool] = getattr(runtime.link, "receives_replies", bool)
@@ -78,7 +78,7 @@ class Session(EngineClient):
         """
         runtime = self.runtime
         inbox = runtime.inbox
-        id = f"{inbox}.{next(self._numbers):x}"  # This is an inlined copy of the method `new_id`.
+        id = f"{inbox}.{next(self.numbers):x}"  # This is an inlined copy of the method `new_id`.
         claim = Claim(id, weight, ttl_s, inbox, self.owner, payload)
         claim_state = ClaimState(turnstile, claim, mailbox or runtime.mailbox(), renews=renews, max_hold_s=max_hold_s)
         if self.hooks:
@@ -100,7 +100,7 @@ class Session(EngineClient):
 
     def new_id(self) -> str:
         """Return an id that no other process uses, not even a fork of this one."""
-        return f"{self.runtime.inbox}.{next(self._numbers):x}"
+        return f"{self.runtime.inbox}.{next(self.numbers):x}"
 
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
         """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait.

@@ -11,7 +11,7 @@ import time
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
 
-from ..errors import Misuse
+from ..errors import LeaseLost, Misuse
 from ..processes.cannot_start import CannotStart
 from ..processes.child import Child, Limits, shell_code
 from ..processes.process_table import PACE_S
@@ -95,6 +95,8 @@ class RunningCommand:
                 )
             except OSError as error:
                 return self._not_started(arguments[0], len(lines), error)
+            except LeaseLost:
+                return CommandOutcome(0, stopped=True)
         outputs: tuple[str, ...] = ()
         cut: tuple[int, ...] = ()
         note = ""

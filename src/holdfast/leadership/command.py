@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from ..clock import monotonic
+from ..errors import LeaseLost
 from ..processes.cannot_start import CannotStart
 from ..processes.child import Child, shell_code
 from ..processes.environment import environment_for_command, inherited_files
@@ -55,6 +56,8 @@ class LeaderCommand:
             child = SUPERVISOR.start(self._words, self._environment(term), term.limits, files)
         except OSError as error:
             raise CannotStart(self._words[0], error) from error
+        except LeaseLost:
+            return LeaderCommandOutcome("evicted", 1, by_itself=False, is_cut_off=True)
         running = _LeaderProcess(self, child, term)
         self.signals.forward = child.send
         try:

@@ -65,6 +65,8 @@ class LeadershipTerm:
             return self._signals.stopping
         if self.request is not None:
             return f"{self.request.owner} asks to hand over"
+        if self.limits.is_evicted:
+            return "evicted"
         state, left_s = self._leadership.state, self._leadership.remaining_s
         if not left_s:
             return "lost the lease"

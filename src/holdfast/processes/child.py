@@ -10,11 +10,18 @@ import threading
 from typing import NamedTuple
 
 from ..clock import monotonic
+from ..core.claim_state import ClaimState
 from ..sync import Lease
 from .process_table import Family, ProcessTable, tick
 
 LATE_S = 2.0
 """The most that is left of a command's grace once its lock was taken away, since its successor runs already."""
+
+EVICTED_GRACE_S = 10.0
+"""The longest grace while an eviction waits for the command."""
+
+EVICTED: set[ClaimState] = set()
+"""The leases that this process was asked to give up."""
 
 
 class Limits(NamedTuple):
@@ -28,8 +35,16 @@ class Limits(NamedTuple):
     is_late_allowed: bool = True
 
     @property
+    def claim_state(self) -> ClaimState:
+        return self.lease._claim_state  # pyright: ignore[reportPrivateUsage]
+
+    @property
+    def is_evicted(self) -> bool:
+        return bool(EVICTED) and self.claim_state in EVICTED
+
+    @property
     def _ttl_s(self) -> float:
-        return self.lease._claim_state.claim.ttl_s  # pyright: ignore[reportPrivateUsage]
+        return self.claim_state.claim.ttl_s
 
     @property
     def margin_s(self) -> float:
@@ -42,6 +57,8 @@ class Limits(NamedTuple):
 
         Of a TTL, a third passes before a renewal, a third is for its retries, and a third at most for the grace.
         """
+        if self.is_evicted:
+            return 0.0
         return self.lease.remaining_s - min(self.grace_s, self._ttl_s / 3) - 2 * self.margin_s
 
 

@@ -19,10 +19,13 @@ from collections.abc import Generator, Mapping, Sequence
 from typing import Any
 
 from ..clock import monotonic
+from ..core.claim_state import ClaimState
+from ..errors import LeaseLost
 from ..messages import get_logger
 from ..sync import Client
 from ..thread_queue import ThreadQueue
-from .child import Child, Limits
+from .child import EVICTED, EVICTED_GRACE_S, Child, Limits
+from .evictions import give_up, obeying_evictions
 from .guard import Guard
 from .process_table import MARKS, PACE_S, Family, ProcessTable, has_table, look_up, send
 from .signals import SIGNALS, SUSPENDING, blocked, forking, handling, terminal_group
@@ -50,7 +53,7 @@ class Supervisor:
         self._starting: set[Child] = set()
         self._marks = (f"{prefix}.{number}" for prefix in [os.urandom(8).hex()] for number in itertools.count())
         self._wake: ThreadQueue[None] = ThreadQueue()
-        self._is_watching = self._is_suspending = False
+        self._is_watching = self._is_suspending = self._is_tied = False
         self._has_table = has_table()
         self._since = ours.start if (ours := look_up(os.getpid())) else 0
         self._forks_until = 0.0
@@ -60,12 +63,13 @@ class Supervisor:
 
     @contextlib.contextmanager
     def in_charge(self, client: Client, *, is_single: bool) -> Generator[None]:
-        """Add what concerns the whole process in this block: job control, and the guard.
+        """Add what concerns the whole process in this block: job control, evictions, and the guard.
 
         With ``is_single``, one command runs at a time, so an orphan that has cleared its environment is that command's.
         Among several commands, it is known by its group; at a terminal, only when all are stopped.
         """
         self._client = client
+        self._is_tied = client.capabilities.tied  # then the lock passes on as soon as this process is killed
         self._is_single = SIGNALS.exits_as_command = is_single
         self._is_at_terminal = terminal_group() is not None
         # With process 1, the kernel ends all others.
@@ -76,7 +80,7 @@ class Supervisor:
 
             ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         try:
-            with SIGNALS.kept(), handling(SUSPENDING, self._suspend):
+            with SIGNALS.kept(), handling(SUSPENDING, self._suspend), obeying_evictions(client.session, self._evict):
                 yield
         finally:
             with self._lock:
@@ -93,10 +97,12 @@ class Supervisor:
         files: Sequence[int],
         **streams: int | None,
     ) -> Child:
-        """Start a command that inherits ``files``, or raise `OSError`. Call `wait` for it."""
+        """Start a command that inherits ``files``, and `wait` for it later. Raises `OSError` or `LeaseLost`."""
         shares_group = self._is_at_terminal and (self._is_single or self._has_table)
         lifeline = None if self._client is None else self._client.session.runtime.link.lifeline
         with self._lock:
+            if limits is not None and limits.is_evicted:
+                raise LeaseLost("the command was not started, because its lease was evicted")
             child = Child(next(self._marks), limits, shares_group=shares_group)
             if self._needs_guard:
                 self._needs_guard = False
@@ -157,6 +163,8 @@ class Supervisor:
         """Send SIGTERM to all processes of a command, and SIGKILL after ``grace_s`` or before its lease ends."""
         with self._lock:
             if child in self._children:
+                if child.limits is not None and child.limits.is_evicted:
+                    grace_s = min(grace_s, EVICTED_GRACE_S)
                 child.kill_at = min(child.kill_at, monotonic() + grace_s)
                 if child.gone is None:
                     child.family, child.gone = self._family(child), threading.Event()
@@ -168,11 +176,11 @@ class Supervisor:
         What it leaves running is stopped and awaited too, unless it has ended by itself: not by a signal, and not after
         one that asked this process to end.
         """
-        code = child.process.wait()
+        code, limits = child.process.wait(), child.limits
         # Asking costs system calls, which the many successes of `each` are spared where Ctrl-C cannot reach them.
         may_be_interrupted = code != 0 or child.shares_group or self._is_single
         is_interrupted = may_be_interrupted and SIGNALS.asks_to_end()
-        if code < 0 or is_interrupted or (child.limits is not None and not child.limits.lease.is_held):
+        if code < 0 or is_interrupted or (limits is not None and (limits.is_evicted or not limits.lease.is_held)):
             self.stop(child, grace_s)
         with self._lock:
             if (gone := child.gone) is None:
@@ -212,12 +220,26 @@ class Supervisor:
             self._children.discard(child)
             if self._guard is not None:
                 self._guard.forget(child.mark)
+            if child.limits is not None and child.limits.is_evicted:
+                self._evict(child.limits.claim_state)
+
+    def _evict(self, claim_state: ClaimState) -> None:
+        """Have the commands under a lease stopped, or give it up if there are none."""
+        with self._lock:
+            EVICTED.add(claim_state)
+            under = [child for child in self._children if child.limits and child.limits.claim_state is claim_state]
+            for child in under:
+                if child.gone is not None:  # `_follow` stops the others
+                    self.stop(child, EVICTED_GRACE_S)
+            if not under and self._client is not None:
+                give_up(self._client.session, claim_state)
 
     def _follow(self, child: Child) -> float:
         """Stop a command if its lease is too short. Return the seconds until it needs the next look."""
         look_s, limits = child.follow_lease(), child.limits
         if limits is not None and self._guard is not None:
-            self._guard.note(child.mark, child.pid, limits.grace_s * limits.is_late_allowed, child.deadline)
+            grace_s = limits.grace_s if limits.is_late_allowed and not self._is_tied else 0.0
+            self._guard.note(child.mark, child.pid, grace_s, child.deadline)
         if limits is not None and look_s <= 0 and child.pid and child.gone is None and not child.has_ended():
             child.is_cut_off = True
             self.stop(child, limits.grace_s)

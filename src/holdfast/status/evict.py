@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ..core.eviction import remove_claim
+from ..core.eviction import ask_to_leave, is_supervised, remove_claim
+from ..messages import get_logger
 from ..model import ClaimView, Turnstile, check_name
 from ..runtimes.threads import drive
 from ..sync import Client
 from .overview import look_at_turnstiles
+
+log = get_logger("holdfast.evict")
+
+TIMEOUT_S = 20.0
+"""How long a supervised holder gets to notice an eviction and stop its commands."""
 
 
 class FoundClaim(NamedTuple):
@@ -36,8 +42,17 @@ def find_claims(
     ]
 
 
-def evict(client: Client, chosen: list[FoundClaim]) -> Iterator[ClaimView]:
-    """Evict claims, and yield each. The last of a queue goes first, or a waiter could be admitted meanwhile."""
-    for turnstile, claim in reversed(chosen):
+def evict(client: Client, chosen: list[FoundClaim], timeout_s: float = TIMEOUT_S) -> Iterator[ClaimView]:
+    """Evict claims, and yield each. A holder that runs commands gets ``timeout_s`` to stop them first.
+
+    The last of a queue goes first, or a waiter could be admitted meanwhile. Such holders go last.
+    """
+    asked = {claim.id: turnstile for turnstile, claim in chosen if claim.admitted and is_supervised(claim.id)}
+    left: set[str] | None = None
+    for turnstile, claim in sorted(chosen[::-1], key=lambda found: found.claim.id in asked):
+        if left is None and claim.id in asked:
+            left = drive(ask_to_leave(client.session, asked, timeout_s))
         drive(remove_claim(client.session, turnstile, claim.id))
+        if left and claim.id in left:
+            log.warning("the command of the holder with token %s may still run until its next renewal", claim.token)
         yield claim

@@ -59,7 +59,7 @@ export async function evict(lock, claim) {
   const done = await confirm(
     `Evict ${claim.owner}?`,
     claim.admitted
-      ? `It holds ${kind}:${name}. The next claim in the queue is admitted at once. The evicted holder learns of this ` +
+      ? `It holds ${kind}:${name}. A run, lead or each first stops its commands. Any other holder learns of this ` +
         "when it renews its lease. Until then it may still act, and is refused only by cells and by other resources " +
         "that check fencing tokens."
       : `It waits for ${kind}:${name}. It will join the queue again, at the end.`,
