@@ -48,25 +48,15 @@ class HandOverRequest(NamedTuple):
     stay_out_s: float
 
 
-# The code below runs in the process that leads an election. It listens for other processes that ask it to resign.
-
-
 def call_on_request(session: Session, claim_state: ClaimState, callback: Callable[[HandOverRequest], Any]) -> None:
-    """Call ``callback`` when an election's leader is asked to resign.
-
-    The leader calls this function to start listening in the background. ``claim_state`` tracks the
-    lease that makes it the leader.
-    """
+    """Listen in the background, and call ``callback`` when the leader with this lease is asked to resign."""
     turnstile = requests_turnstile(session.engine.capabilities, claim_state.turnstile)
     if not claim_state.ended:
         session.runtime.spawn(_wait_for_request(session, turnstile, claim_state, callback), "holdfast-hand-over")
 
 
 class _WatchEnder:
-    """A listener that stops ``watch``, a subscription to changes on the server, when a lease ends.
-
-    An election's leader uses one to stop listening for resignation requests once it no longer leads.
-    """
+    """A listener that ends ``watch`` when a lease ends."""
 
     def __init__(self, watch: Watch[Any]) -> None:
         self._watch = watch
@@ -78,8 +68,6 @@ class _WatchEnder:
 async def _wait_for_request(
     session: Session, turnstile: Turnstile, claim_state: ClaimState, callback: Callable[[HandOverRequest], Any]
 ) -> None:
-    """Wait until another process asks this leader to resign, and then call ``callback`` with that request."""
-
     async def read() -> tuple[HandOverRequest | None, float]:
         for request in await read_requests(session, claim_state.turnstile):
             if request.leader == claim_state.claim.id:
@@ -109,9 +97,6 @@ async def _wait_for_request(
         with contextlib.suppress(ValueError):
             claim_state.end_mailboxes.remove(ender)
         await watch.stop()
-
-
-# The code below runs in a process that wants an election's leader to resign.
 
 
 async def hand_over(
@@ -170,12 +155,7 @@ class _Asking:
         self._request: ClaimState | None = None
 
     async def wait(self, until: float) -> Leader:
-        """Ask an election's leader to resign as soon as a successor is available. Wait for the successor
-        to take over, and return it.
-
-        If the caller has named a successor, no other candidate is accepted. Raises `AcquireTimeout` if the
-        deadline ``until`` passes first.
-        """
+        """Ask the leader to resign once a successor waits, and return that. Raises `AcquireTimeout` at ``until``."""
         watch = Watch(self._session, self._rules.turnstile, self._look)
         seen: _QueueState | None = None
         try:
@@ -201,31 +181,23 @@ class _Asking:
         raise AcquireTimeout(self._why_not(seen))
 
     async def withdraw(self) -> None:
-        """Withdraw this client's request for an election's leader to resign, if it has made one."""
         if self._request is not None:
             request, self._request = self._request, None
             with contextlib.suppress(LeaseLost):
                 await self._session.release(request)
 
     def _is_wanted(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is an acceptable result of this request to hand over the leadership.
-
-        If the request names a successor, only that one is acceptable. Otherwise anyone but the former leader is.
-        """
+        """Return whether ``leader`` is the named successor or, if none is named, anyone but the former leader."""
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the same candidate that the user originally asked to resign, even if it
-        has been re-elected since.
-        """
+        """Return whether ``leader`` is the candidate that was first asked to resign, even if it was elected again."""
         # A re-elected leader has a new id, so we recognize it by its process, `owner`. That process may also run other
         # candidates, whose ids are in `_rivals`. They do not count as the former leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
-        """Return whether the election has a waiting candidate that could succeed the current leader. If a particular
-        successor was requested, only that one counts.
-        """
+        """Return whether an acceptable successor is waiting."""
         return any(self._to is None or is_named(self._to, owner) for owner in seen.waiting.values())
 
     async def _look(self) -> tuple[_QueueState, float]:

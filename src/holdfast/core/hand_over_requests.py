@@ -1,8 +1,4 @@
-"""Defines how a request for an election's leader to resign is stored, and how leaders and candidates read it.
-
-Each election has a separate queue on the server for these requests. A request is an entry in that queue, held by a
-lease of the requesting process. So the request disappears when that lease ends.
-"""
+"""Hand-over requests. Each is a claim in a queue beside the election's, so it ends with its sender's lease."""
 
 from __future__ import annotations
 
@@ -17,11 +13,7 @@ from .session import Session
 
 
 class StoredRequest(NamedTuple):
-    """The stored form of a request that asks an election's leader to resign.
-
-    ``owner`` is the process that sent the request. ``leader`` is the id of the leader that should resign. ``to`` names
-    the candidate that should lead next, or is None if any candidate may.
-    """
+    """A request to leave for the claim with the id ``leader``. ``to`` names the successor, or is None for any."""
 
     owner: str
     leader: str
@@ -29,18 +21,12 @@ class StoredRequest(NamedTuple):
     stay_out_s: float
 
     def dump(self) -> bytes:
-        """Encode this resignation request as JSON, so that the election's leader can read it from the server.
-
-        The field ``owner`` is left out, because the server already records who sent each request.
-        """
+        """Return the claim's payload. The claim itself has the ``owner``."""
         return json.dumps({"leader": self.leader, "to": self.to, "stay_out_s": self.stay_out_s}).encode()
 
 
 def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
-    """Return the identifier of the queue that holds "please resign" requests for an election's leader.
-
-    ``elected`` identifies the election. Raises `Unsupported` if the lock engine does not support such requests.
-    """
+    """Return the queue of requests for the election ``elected``, or raise `Unsupported`."""
     if not engine.groups:
         raise Unsupported(
             f"cannot ask a leader to hand over its leadership: the {engine.engine} engine does not support "
@@ -50,9 +36,7 @@ def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
 
 
 async def read_requests(session: Session, elected: Turnstile, give_up_at: float = NEVER_S) -> list[StoredRequest]:
-    """Return the pending requests that ask the leader of the election ``elected`` to resign, oldest first. Requests
-    that cannot be parsed are left out.
-    """
+    """Return the requests for the election ``elected``, oldest first, except those that cannot be parsed."""
     look = session.engine.look(requests_turnstile(session.engine.capabilities, elected))
     found: list[StoredRequest] = []
     for claim in (await session.call(look, give_up_at)).claims:
@@ -63,11 +47,7 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def should_step_aside(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether this process should give up its turn to be leader, because ``hand_over(to=...)`` named
-    another waiting candidate.
-
-    ``elected`` identifies the election.
-    """
+    """Return whether this process should give up its turn, because a request names another waiting candidate."""
     if not session.engine.capabilities.groups:
         return False
     names = [request.to for request in await read_requests(session, elected, give_up_at) if request.to]
@@ -85,8 +65,5 @@ async def should_step_aside(session: Session, elected: Turnstile, give_up_at: fl
 
 
 def is_named(name: str, owner: str) -> bool:
-    """Return whether ``name`` refers to the election candidate ``owner``.
-
-    For example, both "web1:4711" and the host name "web1" refer to the candidate "web1:4711".
-    """
+    """Return whether ``name``, such as "web1:4711" or "web1", refers to the candidate ``owner``."""
     return name in (owner, owner.rpartition(":")[0])

@@ -49,7 +49,7 @@ def evict(client: Client, chosen: list[FoundClaim], timeout_s: float = TIMEOUT_S
     """
     asked = {claim.id: turnstile for turnstile, claim in chosen if claim.admitted and is_supervised(claim.id)}
     left: set[str] | None = None
-    for turnstile, claim in sorted(chosen[::-1], key=lambda found: found.claim.id in asked):
+    for turnstile, claim in reversed(sorted(chosen, key=lambda found: found.claim.id not in asked)):  # noqa: C413
         if left is None and claim.id in asked:
             left = drive(ask_to_leave(client.session, asked, timeout_s))
         drive(remove_claim(client.session, turnstile, claim.id))
