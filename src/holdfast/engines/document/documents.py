@@ -16,7 +16,7 @@ from .bells import ring
 from .contents import RECENT, Format, Known, from_text, to_text
 from .first_use import check_store
 from .requests import Deadline, Requests
-from .steps import Steps
+from .steps import Pause, Steps
 from .store import Document
 from .timing import Timing
 from .token_floor import TokenFloor
@@ -26,7 +26,13 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 MOST_PAUSE_S = 0.5
-"""The longest pause after a conflict."""
+"""The longest pause after a conflict, unless the store is slow."""
+
+SLOW_REQUESTS, MOST_SLOW_PAUSE_S = 16, 5.0
+"""The longest pause after a conflict in a slow store, in requests and in seconds.
+
+The crowd's own retries may be what slows the store. If the pauses did not grow with that, it would never recover.
+"""
 
 URGENT_ATTEMPTS = 4
 """How many times a release or a holder's renewal is retried at once after a conflict. Later pauses stay short, while
@@ -163,8 +169,7 @@ class Documents:
                 attempts[id] = outcome
                 conflicts = len(attempts) - URGENT_ATTEMPTS * outcome.is_urgent
                 if conflicts > 0:
-                    longest_s = self.requests.read_s * 2 ** min(conflicts, 1 if outcome.is_urgent else 10)
-                    yield until.pause(min(MOST_PAUSE_S, longest_s) * self._random())
+                    yield self._back_off(until, conflicts, outcome.is_urgent)
             elif is_newest:
                 return outcome.reply
             before = known
@@ -180,6 +185,17 @@ class Documents:
             if until.left_s <= 0:
                 why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
+
+    def _back_off(self, until: Deadline, conflicts: int, is_urgent: bool) -> Pause:
+        """Return the pause after a conflict. A slow store's does not count against the timeout."""
+        read_s = self.requests.read_s
+        request_s = max(read_s, self.requests.write_s)  # the refused write shows a sudden crowd, the average does not
+        if is_urgent or until.is_failing or SLOW_REQUESTS * request_s <= MOST_PAUSE_S:
+            longest_s = read_s * 2 ** min(conflicts, 1 if is_urgent else 10)
+            return until.pause(min(MOST_PAUSE_S, longest_s) * self._random())
+        pause_s = min(MOST_SLOW_PAUSE_S, request_s * min(SLOW_REQUESTS, 4 << conflicts)) * self._random()
+        until.extend(1 + pause_s / until.timeout_s)
+        return until.pause(pause_s)
 
     def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: Deadline) -> Steps[None]:
         """Write signals to the bells of their clients, if the store has bells. Errors are ignored."""

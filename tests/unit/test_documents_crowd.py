@@ -1,0 +1,107 @@
+"""A crowd of clients on a document store that gets slower with each request that it has to serve at once."""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+import itertools
+import random
+from collections import Counter
+from collections.abc import Generator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from document_clients import LOCK
+
+from holdfast.engines.document.documents import Environment
+from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.link_operations import LinkOperations
+from holdfast.engines.document.links import call_store
+from holdfast.engines.document.steps import Call, Pause
+from holdfast.engines.document.stores.memory import MemoryStore
+from holdfast.errors import OutcomeUnknown, Unavailable
+from holdfast.model import NEVER_S, Claim, State
+
+TTL_S, TIMEOUT_S = 15.0, 2.5
+
+Life = Generator[float, None, Any]
+"""What a client does. It yields the times at which it goes on."""
+
+
+class Crowd:
+    """Clients of one lock, in virtual time. The store serves one request after the other, each in ``cost_s``."""
+
+    def __init__(self, cost_s: float, seed: int) -> None:
+        self.now = self._free_at = 0.0
+        self.counts: Counter[str] = Counter()
+        self._cost_s = cost_s
+        self._random = random.Random(seed).random
+        self._engine = DocumentEngine(MemoryStore(waits=False))
+        self._engine.store.time = lambda timeout_s: 1e9 + self.now  # type: ignore[method-assign]
+        self._ids = map(str, itertools.count())
+
+    def run(self, size: int, most_s: float) -> None:
+        """Let ``size`` clients arrive together, and each take the lock once."""
+        due = [(0.0, number, self._life()) for number in range(size)]
+        while due and self.now < most_s:
+            self.now, number, life = heapq.heappop(due)
+            if (at := next(life, None)) is not None:
+                heapq.heappush(due, (at, number, life))
+
+    def _life(self) -> Life:
+        id, engine = next(self._ids), self._engine
+        environment = Environment(lambda: self.now, lambda: 1e9 + self.now, self._random, id, self._ids.__next__)
+        link, claim = LinkOperations(environment, "", id, print), Claim(id, 1, TTL_S, id)
+        news, state, renew_at = link.client.news, State.GONE, 0.0
+        while state is not State.ADMITTED:
+            began = self.now
+            try:
+                if state is State.GONE:
+                    request = replace(engine.enter(LOCK, claim, False), give_up_at=NEVER_S)
+                    state = (yield from self._run(link.call(request, TIMEOUT_S))).state
+                elif self.now >= renew_at:
+                    (renewal,) = engine.renew([(LOCK, claim)])
+                    state = (yield from self._run(link.call(renewal, TIMEOUT_S)))[id].state
+                    self.counts["expired"] += state is State.GONE
+                else:
+                    yield max(self.now, min(renew_at, news.next_at()))
+                    if news.due():
+                        yield from self._run(link.look(LOCK))
+                    state = State.ADMITTED if news.is_admitted(LOCK, id) else state
+                    continue
+                renew_at = began + TTL_S / 3
+            except (Unavailable, OutcomeUnknown):
+                self.counts["failed"] += 1
+                yield self.now + 0.5 + self._random() / 2
+        release = replace(engine.leave(LOCK, id, False), give_up_at=NEVER_S)
+        for _ in range(10):
+            with contextlib.suppress(Unavailable, OutcomeUnknown):
+                yield from self._run(link.call(release, TIMEOUT_S))
+                break
+        self.counts["served"] += 1
+
+    def _run(self, operation: Any) -> Life:
+        reply = None
+        while True:
+            try:
+                step = operation.send(reply)
+            except StopIteration as end:
+                return end.value
+            if isinstance(step, Pause):
+                reply = yield self.now + step.pause_s
+                continue
+            assert isinstance(step, Call)
+            self._free_at = max(self._free_at, self.now) + self._cost_s
+            is_late = self._free_at > self.now + step.timeout_s
+            yield min(self._free_at, self.now + step.timeout_s)
+            reply = call_store(self._engine.store, step)
+            if is_late:
+                reply = (OutcomeUnknown if step.method == "write" else Unavailable)("timed out")
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_the_retries_of_a_crowd_do_not_keep_a_busy_store_from_serving_it(seed: int) -> None:
+    crowd = Crowd(0.02, seed)
+    crowd.run(40, most_s=60.0)
+    assert +crowd.counts == {"served": 40}
