@@ -167,7 +167,10 @@ def test_a_bug_planted_in_the_document_engine_is_found(
 
 @pytest.mark.slow
 def test_a_waiter_that_is_not_told_to_ask_again_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It takes few, long waits on a store that rings nobody, and still shows in only one run of some fifty."""
+    """It takes few, long waits on a store that rings nobody, and short pauses after conflicts. It still shows in only
+    one run of some three hundred.
+    """
+    monkeypatch.setattr("holdfast.engines.document.documents.SLOW_REQUESTS", 0)
     monkeypatch.setattr(documents, "FEATURES", (Features(timing.EXACT, waits=False, watches=True),))
     calm = plan_of("rate@documents", 1).but(
         hosts=2, tasks=2, rounds=3, ttl_s=60.0, least_ttl_s=30.0, work_s=60.0, think_s=0.0, idle_until=0.0,
