@@ -145,12 +145,12 @@ def send(pid: int, signum: int) -> bool:
 
 def guard(notes: int, since: int) -> None:
     """End the commands of a holdfast that has died. ``notes`` is the descriptor of the file that `Guard` wrote."""
-    began, left = time.monotonic(), dict[Family, float]()
+    began, left = time.clock_gettime(time.CLOCK_MONOTONIC), dict[Family, float]()
     for line in os.pread(notes, os.fstat(notes).st_size, 0).replace(b"\0", b"").decode().splitlines():
         mark, pid, grace_s, deadline = line.split()
         left[Family(mark, int(pid))] = min(began + float(grace_s), float(deadline))
     while left:
-        table, now = ProcessTable(since), time.monotonic()
+        table, now = ProcessTable(since), time.clock_gettime(time.CLOCK_MONOTONIC)
         left = {family: kill_at for family, kill_at in left.items() if not family.end(table, kills=now >= kill_at)}
         time.sleep(PACE_S)
 

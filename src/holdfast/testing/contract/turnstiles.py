@@ -277,7 +277,7 @@ def test_renewing_never_creates(seat: Seat) -> None:
 
 
 def test_many_are_renewed_in_bounded_batches(seat: Seat) -> None:
-    items = [(Turnstile("lock", f"n{number}", 1), seat.claim(f"c{number}")) for number in range(300)]
+    items = [(Turnstile("lock", f"n{number}", 1), seat.claim(f"c{number}", ttl_s=600.0)) for number in range(300)]
     for turnstile, claim in items[::2]:
         seat.enter(turnstile, claim)
     requests = list(seat.engine.renew(items))
