@@ -250,6 +250,24 @@ for name in ("worker", "its child"):
     assert (done.returncode, done.stderr.count("--lazy-apps")) == (0, warnings)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc")
+def test_no_thread_of_holdfast_is_running_when_a_uwsgi_master_has_used_a_lock(run: Run) -> None:
+    program = """
+import hashlib
+from holdfast.sync import open_sessions
+open_sessions.SETTLE_S = 60.0
+uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
+uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
+done = []
+with holdfast.connect(url) as hf:
+    with hf.lock("x"):
+        work = lambda: done.append(hashlib.pbkdf2_hmac("sha1", b"", b"", 300_000))
+        threading.Thread(target=work, name="holdfast-work").start()
+    say(len(done))
+"""
+    assert run(program, "memory://").stdout == "1\n"
+
+
 CLOSES_DESCRIPTORS = """
 hf = holdfast.connect(url, patience_s=30)
 hf.lock("warm-up").acquire().release()

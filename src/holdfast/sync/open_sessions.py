@@ -5,13 +5,19 @@ from __future__ import annotations
 import functools
 import os
 import sys
+import threading
+import time
 import weakref
+from pathlib import Path
 from typing import Any
 
 from .. import exits, forks
+from ..clock import monotonic
 from ..core.renewal.log_lines import some_of
 from ..core.session import Session
+from ..hooks.event import Event
 from ..messages import get_logger
+from ..thread_queue import is_background
 
 log = get_logger("holdfast.process")
 
@@ -25,6 +31,8 @@ _left_behind: list[str] = []
 _holder = (0, 0)
 """The id of the process that held them, and that of its terminal session."""
 
+SETTLE_S = 1.0
+
 _in_unsafe_master = False
 """Whether this process is a uWSGI master that forks its workers without regard for Python's threads."""
 
@@ -33,6 +41,8 @@ def add(session: Session) -> None:
     """Note that ``session`` has been opened."""
     global _holder, _in_unsafe_master  # noqa: PLW0603
     _in_unsafe_master = _is_unsafe_master()
+    if _in_unsafe_master:
+        session.hooks += (_let_threads_fall_asleep,)
     _warn_if_daemonized()
     _warn_if_threads_stand_still()
     if not _left_behind:
@@ -49,7 +59,27 @@ def current() -> list[Session]:
 
 def _is_unsafe_master() -> bool:
     uwsgi: Any = sys.modules.get("uwsgi")
-    return hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0 and "py-call-uwsgi-fork-hooks" not in uwsgi.opt
+    if not hasattr(uwsgi, "worker_id") or "py-call-uwsgi-fork-hooks" in uwsgi.opt:
+        return False
+    return not any(getattr(uwsgi, name, int)() for name in ("worker_id", "mule_id", "i_am_the_spooler"))
+
+
+def _let_threads_fall_asleep(event: Event) -> None:
+    """Wait until holdfast's threads have nothing to do, for at most `SETTLE_S`.
+
+    uWSGI's master may fork just after it has used a lock. A worker hangs if a thread had Python's global lock then.
+    """
+    until, asleep = monotonic() + SETTLE_S, 0
+    while asleep < 2 and monotonic() < until and not is_background(threading.current_thread()):
+        time.sleep(0.002)
+        asleep = 0 if any(map(_is_running, filter(is_background, threading.enumerate()))) else asleep + 1
+
+
+def _is_running(thread: threading.Thread) -> bool:
+    try:
+        return Path(f"/proc/self/task/{thread.native_id}/stat").read_bytes().rpartition(b") ")[2][:1] in b"RD"
+    except OSError:
+        return False
 
 
 def _terminal_session() -> int:
