@@ -277,7 +277,9 @@ def test_renewing_never_creates(seat: Seat) -> None:
 
 
 def test_many_are_renewed_in_bounded_batches(seat: Seat) -> None:
-    items = [(Turnstile("lock", f"n{number}", 1), seat.claim(f"c{number}", ttl_s=600.0)) for number in range(300)]
+    # The first claim must outlast the others' entering. ZooKeeper bounds TTLs, and its session keeps claims anyway.
+    ttl_s = 30.0 if seat.engine.capabilities.engine == "zookeeper" else 600.0
+    items = [(Turnstile("lock", f"n{number}", 1), seat.claim(f"c{number}", ttl_s=ttl_s)) for number in range(300)]
     for turnstile, claim in items[::2]:
         seat.enter(turnstile, claim)
     requests = list(seat.engine.renew(items))
