@@ -1,7 +1,7 @@
 """Benchmark a lock on each server setup that `holdfast choose lock` can recommend, with the recommended settings.
 
 ``python -m bench.choosing`` writes the results to src/holdfast/choose/measured/deployments.json, which ships with the
-package. It uses `holdfast.choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
+package. It uses `holdfast._commands.choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
-from holdfast.choose.deployments import BY_KEY
-from holdfast.choose.lock_figures import LockFigures
-from holdfast.choose.measure_locks import measure
+from holdfast._commands.choose.deployments import BY_KEY
+from holdfast._commands.choose.lock_figures import LockFigures
+from holdfast._commands.choose.measure_locks import measure
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.etcd import EtcdEnsemble
 from holdfast.lab.servers.postgres import PostgresServer, as_user, binary, new_folder

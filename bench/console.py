@@ -19,10 +19,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import holdfast
+from holdfast._runtime.threads import drive
 from holdfast.core.partitions.membership import partition_turnstile
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
-from holdfast.runtimes.threads import drive
 from tools.browser import Browser
 
 LOCKS, PARTITIONS, MEMBERS = 10_000, 1_000, 10

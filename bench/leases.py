@@ -10,9 +10,9 @@ import time
 from pathlib import Path
 
 import holdfast
-from holdfast.choose.takeover import takeover_s
+from holdfast._commands.choose.takeover import takeover_s
+from holdfast._util.numbers import percentile
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.numbers import percentile
 
 from .common import serving
 

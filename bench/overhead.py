@@ -29,11 +29,12 @@ import redis
 import redis.asyncio
 
 from holdfast import aio, sync
+from holdfast._runtime.threads import drive
+from holdfast._transport.redis.script import Script
 from holdfast.engines.redis.engine import RedisEngine
-from holdfast.engines.redis.scripts import ENTER, LEAVE, Script
+from holdfast.engines.redis.scripts import ENTER, LEAVE
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
-from holdfast.runtimes.threads import drive
 
 from .common import serving
 from .stub import LEFT, StubEngine, StubSocket, StubTransport

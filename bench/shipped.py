@@ -38,7 +38,7 @@ def ship(name: str, page: str) -> None:
 
 def write_choosing() -> None:
     """Write the documentation page of `holdfast choose`."""
-    from holdfast.choose.shipped import load
+    from holdfast._commands.choose.shipped import load
     from tools import choosing_page
 
     load.cache_clear()

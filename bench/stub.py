@@ -6,10 +6,10 @@ import asyncio
 import itertools
 from typing import Any
 
+from holdfast._transport.redis.target import RedisTarget
 from holdfast.engines.redis.async_links import AsyncRedisLink
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.engines.redis.links import RedisLink
-from holdfast.engines.redis.target import RedisTarget
 
 ENTERED, LEFT = b"$22\r\n1 1764057600123456 0 0\r\n", b":1\r\n"
 

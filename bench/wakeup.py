@@ -22,9 +22,9 @@ from typing import Any
 
 import holdfast
 from holdfast import aio
+from holdfast._util.numbers import percentile
 from holdfast.engines.sqlite.signals import SignalSocket
 from holdfast.model import ADMITTED, Signal
-from holdfast.numbers import percentile
 
 ASLEEP_S = 0.004
 """Seconds to pause after telling the other process to wait for a lock or pipe. By then it is assumed to be blocked."""

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import tree_sitter
 import tree_sitter_lua
 
-from holdfast.engines.redis.scripts import Script
+from holdfast._transport.redis.script import Script
 
 from .backends import real_redis
 from .reach import PACKAGE, FileReach

@@ -6,9 +6,9 @@ import re
 import sys
 from pathlib import Path
 
-from holdfast.choose.deployments import DEPLOYMENTS, FAULTS
-from holdfast.choose.lock_figures import shipped_lock_figures
-from holdfast.numbers import duration
+from holdfast._commands.choose.deployments import DEPLOYMENTS, FAULTS
+from holdfast._commands.choose.lock_figures import shipped_lock_figures
+from holdfast._util.numbers import duration
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "choosing.md"
 PLACE = re.compile(r"(?<=<!-- table: deployments -->\n).*?(?=<!-- end -->)", re.DOTALL)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from holdfast.clock import now
+from holdfast._util.clock import now
 from holdfast.lab.history import Writer
 from holdfast.lab.storm import crew
 

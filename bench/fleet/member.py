@@ -10,7 +10,7 @@ from typing import Any
 
 import holdfast
 from holdfast import HoldfastError, Misuse
-from holdfast.clock import now
+from holdfast._util.clock import now
 from holdfast.lab.history import Writer
 from holdfast.sync import Client, Lease
 

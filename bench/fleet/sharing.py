@@ -6,7 +6,7 @@ import math
 import time
 from typing import NamedTuple
 
-from holdfast.clock import now
+from holdfast._util.clock import now
 
 from .crew import Crew, running_crew
 from .engines import FleetEngine, url_of

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from holdfast._util.numbers import percentile
 from holdfast.lab.servers import ServerProcess
-from holdfast.numbers import percentile
 
 from .clients import Kind
 from .load import LANES, Done, Lane, run

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import holdfast
+from holdfast._runtime.threads import drive
+from holdfast._util.numbers import percentile
 from holdfast.lab.servers.quorum import QuorumServers
-from holdfast.numbers import percentile
-from holdfast.runtimes.threads import drive
 from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance import map_cell
@@ -31,7 +31,7 @@ NAME, BEFORE = "grows", 4
 QUIET_S = 15.0
 MOVER = """\
 import atexit, pathlib
-from holdfast.cli import main
+from holdfast._commands.cli import main
 atexit.register(lambda: print(pathlib.Path("/proc/self/status").read_text()))
 main()"""
 """A Python script that runs the `holdfast` command, and prints its own memory statistics on exit.

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from holdfast.numbers import duration, percent
+from holdfast._util.numbers import duration, percent
 
 from ..placement_timing import brief, table
 from .bulk import Bulk

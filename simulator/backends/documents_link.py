@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, TypeVar, cast
 
+from holdfast._transport.operations import run_async
 from holdfast.contract import Deliver, Request
-from holdfast.engines.common.operations import run_async
 from holdfast.engines.document import links
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.following import Following

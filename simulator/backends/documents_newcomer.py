@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from holdfast.engines.common.operations import run
+from holdfast._transport.operations import run
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.link_operations import LinkOperations

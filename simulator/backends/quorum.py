@@ -5,14 +5,14 @@ from __future__ import annotations
 from random import Random
 from typing import Any, ClassVar, TypeVar
 
+from holdfast._transport.operations import run
+from holdfast._transport.redis.nodes.connections import RequestPacker
+from holdfast._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, pack
 from holdfast.contract import Request
-from holdfast.engines.common.operations import run
 from holdfast.engines.quorum import protocol
 from holdfast.engines.quorum.engine import QuorumEngine
 from holdfast.engines.quorum.nodes import NOT_ASKED, QuorumNodes
 from holdfast.engines.quorum.rounds import SITTING_OUT, QuorumRound
-from holdfast.engines.redis.nodes.connections import RequestPacker
-from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, ScriptCall, pack
 from holdfast.errors import Unavailable
 from holdfast.model import Snapshot
 

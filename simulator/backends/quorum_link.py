@@ -8,14 +8,14 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple, TypeVar, cast
 
+from holdfast._transport.redis.connections import SharedRedisConnection
+from holdfast._transport.redis.nodes.async_connections import AsyncNodeConnection
+from holdfast._transport.redis.protocol import CHANNELS
 from holdfast.contract import Deliver
 from holdfast.engines.quorum.async_calls import AsyncQuorumCalls
 from holdfast.engines.quorum.engine import QuorumEngine
 from holdfast.engines.quorum.nodes import QuorumNodes
 from holdfast.engines.quorum.signals import QuorumSubscription
-from holdfast.engines.redis.connections import SharedRedisConnection
-from holdfast.engines.redis.nodes.async_connections import AsyncNodeConnection
-from holdfast.engines.redis.protocol import CHANNELS
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.model import NEVER_S, Turnstile
 

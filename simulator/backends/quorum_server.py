@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from holdfast.engines.redis.nodes.group import ServerIdentity
+from holdfast._transport.redis.nodes.group import ServerIdentity
 
 from ..clocks import Clock
 from ..environment import Environment

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from holdfast.engines.redis.protocol import ErrorReply, ReplyParser, pack
+from holdfast._transport.redis.protocol import ErrorReply, ReplyParser, pack
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.server import find_program
 

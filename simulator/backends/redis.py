@@ -7,10 +7,10 @@ from functools import partial
 from random import Random
 from typing import Any, ClassVar, TypeVar
 
+from holdfast._transport.redis.protocol import CHANNELS, ErrorReply, ReplyParser, following, pack, parse_signals
 from holdfast.contract import Request
 from holdfast.engines.redis.async_calls import AsyncRedisCalls
 from holdfast.engines.redis.engine import CAPABILITIES, RedisEngine
-from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, ReplyParser, following, pack, parse_signals
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Snapshot, Turnstile
 

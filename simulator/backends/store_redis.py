@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from holdfast.engines.redis.protocol import ScriptCall, bulk, pack
+from holdfast._transport.redis.protocol import ScriptCall, bulk, pack
 from holdfast.store.data import marker as markers
 from holdfast.store.data.requests import NodeRequest
 from holdfast.store.node import packing

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from holdfast._runtime.threads import drive
 from holdfast.errors import Unavailable
-from holdfast.runtimes.threads import drive
 from holdfast.store.data.requests import NodeRequest, Operation, ProbeNode, RaiseFence, ReadRecords, Round, WriteRecords
 from holdfast.store.maintenance.access import StoreAccess
 from holdfast.store.maintenance.node_states import distrust

@@ -1,6 +1,6 @@
 """Makes ``python -m holdfast`` run the ``holdfast`` command-line tool."""
 
-from .cli import main
+from ._commands.cli import main
 
 if __name__ == "__main__":
     main()

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from ._runtime.threads import drive
+from ._util.secret_url import hide_variables
 from .core.claim_state import ClaimState
 from .core.locks import lease as leases
 from .core.locks import options as lock_options
@@ -18,8 +20,6 @@ from .core.locks.options import LockSpec
 from .core.session import Session
 from .engines import resolve
 from .placement import HashRing
-from .runtimes.threads import drive
-from .secret_url import hide_variables
 from .sync import Client
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .messages import printable
+from ._util.messages import printable
 
 
 class HoldfastError(Exception):

@@ -15,11 +15,11 @@ import trio
 from engines import DOCUMENT_STORES, ENGINES, EXCLUSIVE, ON_SESSIONS
 
 import holdfast
+from holdfast._runtime.trio_tasks import TrioRuntime
 from holdfast.contract import Engine
 from holdfast.engines import engine_for
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
-from holdfast.runtimes.trio_tasks import TrioRuntime
 from holdfast.testing.contract.seats import Loop, Seat
 
 ON_TRIO = ("sqlite", "redis")

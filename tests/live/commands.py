@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import holdfast
+from holdfast._runtime.threads import drive
 from holdfast.lab.servers import eventually
 from holdfast.model import Snapshot, Turnstile
-from holdfast.runtimes.threads import drive
 
 PROGRAM = (sys.executable, "-m", "holdfast")
 

@@ -10,13 +10,13 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import holdfast
+from holdfast._commands.status.overview import gather
+from holdfast._runtime.threads import drive
 from holdfast.doctor import examine
 from holdfast.engines import engine_for
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Turnstile
-from holdfast.runtimes.threads import drive
-from holdfast.status.overview import gather
 from holdfast.sync import Client
 
 PAGE = (Path(__file__).parents[2] / "docs/least-privilege.md").read_text("utf-8")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from holdfast._runtime.threads import ThreadRuntime, drive
 from holdfast.contract import Request
 from holdfast.core.session import Session
 from holdfast.engines import resolve
 from holdfast.model import ClaimView, Turnstile
-from holdfast.runtimes.threads import ThreadRuntime, drive
 
 
 class Observer:

@@ -14,13 +14,13 @@ import pytest
 from commands import PROGRAM, Commands
 
 import holdfast
-from holdfast.choose.lock_figures import shipped_lock_figures
-from holdfast.choose.lock_questions import QUESTIONS, LockAnswers
-from holdfast.choose.locks import advise
-from holdfast.choose.question import with_defaults
-from holdfast.cli.choose import command
-from holdfast.cli.choose_lock import code
-from holdfast.runtimes.threads import drive
+from holdfast._commands.choose.lock_figures import shipped_lock_figures
+from holdfast._commands.choose.lock_questions import QUESTIONS, LockAnswers
+from holdfast._commands.choose.locks import advise
+from holdfast._commands.choose.question import with_defaults
+from holdfast._commands.cli.choose import command
+from holdfast._commands.cli.choose_lock import code
+from holdfast._runtime.threads import drive
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 

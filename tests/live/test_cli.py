@@ -15,7 +15,7 @@ import pytest
 from commands import PROGRAM, Commands
 
 import holdfast
-from holdfast.cli.main import VERBS
+from holdfast._commands.cli.main import VERBS
 from holdfast.lab.servers import eventually
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
@@ -60,7 +60,7 @@ def test_it_says_its_version(on_sqlite: Commands) -> None:
 
 @pytest.mark.parametrize(("module", "extra"), [("click", "cli"), ("rich", "cli"), ("redis", "redis")])
 def test_without_an_extra_one_line_says_what_to_install(tmp_path: Path, module: str, extra: str) -> None:
-    blocked = f"import sys; sys.modules[{module!r}] = None; from holdfast.cli import main; main()"
+    blocked = f"import sys; sys.modules[{module!r}] = None; from holdfast._commands.cli import main; main()"
     done = subprocess.run([sys.executable, "-c", blocked, "status", "--engine", "redis://localhost"],
                           capture_output=True, text=True, check=False, cwd=tmp_path)  # fmt: skip
     assert (done.returncode, done.stdout) == (2, "")

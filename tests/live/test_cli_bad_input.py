@@ -146,7 +146,7 @@ def test_a_machine_that_starts_no_more_threads_is_one_clear_line(on: Commands) -
         "    if thread.name == 'holdfast-each-1': raise RuntimeError(\"can't start new thread\")\n"
         "    start(thread)\n"
         "threading.Thread.start = refuse\n"
-        "from holdfast.cli import main; main()"
+        "from holdfast._commands.cli import main; main()"
     )
     command = [sys.executable, "-c", script, "each", "j", "--workers", "2", "--", "true", "{}"]
     done = subprocess.run(command, input="a\n", capture_output=True, text=True, check=False, env=on.environment,

@@ -214,7 +214,7 @@ def test_a_terminal_is_no_input(verb: tuple[str, ...]) -> None:
 
 COUNTING = """
 import atexit, sys
-from holdfast.cli import main
+from holdfast._commands.cli import main
 from holdfast.placement import HashRing
 locate, calls = HashRing.locate, []
 HashRing.locate = lambda ring, keys: (calls.append(keys), locate(ring, keys))[1]

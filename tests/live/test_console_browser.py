@@ -19,9 +19,9 @@ from commands import Commands
 from peer import Peer
 
 import holdfast
+from holdfast._runtime.threads import drive
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
-from holdfast.runtimes.threads import drive
 from tools.browser import Browser
 
 pytestmark = pytest.mark.live

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.jobs import demo
+from holdfast._commands.jobs import demo
 
 pytestmark = [
     pytest.mark.live,

@@ -19,9 +19,9 @@ import pytest
 from engines import ON_SESSIONS
 
 import holdfast
-from holdfast.jobs.demo import PROGRAM
-from holdfast.jobs.records import JobRecords
-from holdfast.jobs.state import JobCounters
+from holdfast._commands.jobs.demo import PROGRAM
+from holdfast._commands.jobs.records import JobRecords
+from holdfast._commands.jobs.state import JobCounters
 from holdfast.lab.servers import eventually
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]

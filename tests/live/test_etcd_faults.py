@@ -17,13 +17,13 @@ from zookeeper_live import Waiter
 
 import holdfast
 from holdfast import LeaseLost, StaleToken, Unavailable
+from holdfast._runtime.threads import drive
 from holdfast.engines.etcd import replies
 from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.model import State, Turnstile
-from holdfast.runtimes.threads import drive
 
 pytestmark = pytest.mark.live
 

@@ -11,7 +11,7 @@ import pytest
 from observer import Observer
 
 from holdfast import OutcomeUnknown, Unavailable
-from holdfast.clock import monotonic
+from holdfast._util.clock import monotonic
 from holdfast.engines import resolve
 from holdfast.engines.etcd.engine import RENEW_BATCH
 from holdfast.engines.etcd.links import EtcdLink

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.live
 
 REFUSING = """
 import sys, threading
-from holdfast.cli import main
+from holdfast._commands.cli import main
 
 def refuse():
     raise RuntimeError("can't start new thread")

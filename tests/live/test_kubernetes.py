@@ -12,9 +12,9 @@ import yaml
 from commands import Commands
 
 from holdfast import Misuse
+from holdfast._commands.leadership import state_file
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.kubernetes import KubernetesServer
-from holdfast.leadership import state_file
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="lead needs POSIX signals")]
 

@@ -18,10 +18,10 @@ import pytest
 from commands import PROGRAM, Commands, is_running
 
 import holdfast
+from holdfast._runtime.threads import drive
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import ClaimView, Turnstile
-from holdfast.runtimes.threads import drive
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="lead needs POSIX signals")]
 

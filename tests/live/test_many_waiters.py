@@ -20,6 +20,7 @@ from zookeeper_live import LONG
 
 import holdfast
 from holdfast import aio
+from holdfast._runtime.threads import drive
 from holdfast.engines import resolve
 from holdfast.engines.etcd import checks
 from holdfast.engines.etcd.queue import ClaimQueue, queue_of
@@ -32,7 +33,6 @@ from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
-from holdfast.runtimes.threads import drive
 
 pytestmark = pytest.mark.live
 

@@ -11,7 +11,7 @@ import pytest
 from peer import OLDER_RELEASE, Peer
 
 import holdfast
-from holdfast.clock import monotonic
+from holdfast._util.clock import monotonic
 from holdfast.engines.postgres import connection
 from holdfast.engines.postgres.errors import grants
 from holdfast.engines.postgres.links import connect_for_calls

@@ -14,6 +14,7 @@ from observer import Observer
 from peer import OLDER_RELEASE, Peer
 
 import holdfast
+from holdfast._runtime.threads import ThreadMailbox
 from holdfast.engines.postgres import turns
 from holdfast.engines.postgres.connecting import ready_sockets
 from holdfast.engines.postgres.schema import LEAVE
@@ -22,7 +23,6 @@ from holdfast.errors import HoldfastError
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.model import NUDGE, Signal
-from holdfast.runtimes.threads import ThreadMailbox
 
 pytestmark = pytest.mark.live
 

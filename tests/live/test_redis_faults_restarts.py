@@ -12,8 +12,8 @@ from client_control import renew_now, set_patience
 from redis_live import LiveRedis, gone, renewed
 
 from holdfast import LeaseLost, StaleToken, Unavailable
+from holdfast._transport.redis.script import Script
 from holdfast.engines.redis import lock_scripts, scripts
-from holdfast.engines.redis.scripts import Script
 from holdfast.lab.servers import eventually
 
 pytestmark = pytest.mark.live

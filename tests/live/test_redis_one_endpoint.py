@@ -19,12 +19,12 @@ from redis_live import renewed
 
 import holdfast
 from holdfast import fence
+from holdfast._commands.status.overview import gather
+from holdfast._runtime.threads import drive
 from holdfast.engines import engine_for
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, State, Turnstile
-from holdfast.runtimes.threads import drive
-from holdfast.status.overview import gather
 
 pytestmark = pytest.mark.live
 

@@ -19,9 +19,9 @@ from peer import Peer
 
 import holdfast
 from holdfast import LeaseLost, StaleToken, aio
+from holdfast._renewer_process.process import IN_S, STARTS
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.renewer_process.process import IN_S, STARTS
 
 pytestmark = [
     pytest.mark.live,
@@ -39,7 +39,11 @@ def helpers_of(pid: int) -> list[int]:
     for folder in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             state, parent = (folder / "stat").read_text().rpartition(")")[2].split()[:2]
-            if state != "Z" and int(parent) == pid and b"holdfast.renewer_process" in (folder / "cmdline").read_bytes():
+            if (
+                state != "Z"
+                and int(parent) == pid
+                and b"holdfast._renewer_process" in (folder / "cmdline").read_bytes()
+            ):
                 found.append(int(folder.name))
     return found
 

@@ -22,9 +22,9 @@ from peer import Peer
 
 import holdfast
 from holdfast import LeaseLost, StaleToken, Unavailable
+from holdfast._runtime.threads import drive
 from holdfast.engines.sqlite import listener
 from holdfast.lab.servers import eventually
-from holdfast.runtimes.threads import drive
 
 pytestmark = pytest.mark.live
 

@@ -13,9 +13,9 @@ from herd import sqlite_says
 from observer import Observer
 
 import holdfast
+from holdfast._runtime.threads import drive
 from holdfast.lab.servers import eventually
 from holdfast.model import Signal
-from holdfast.runtimes.threads import drive
 
 pytestmark = pytest.mark.live
 

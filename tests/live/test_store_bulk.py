@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from store_live import open_store
 
-from holdfast.clock import wall
+from holdfast._util.clock import wall
 from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers

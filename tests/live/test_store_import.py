@@ -15,8 +15,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 import holdfast
-from holdfast.cli import store_data
-from holdfast.clock import wall
+from holdfast._commands.cli import store_data
+from holdfast._util.clock import wall
 from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.redis_deployments import RedisCluster

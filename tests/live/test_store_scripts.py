@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from holdfast.engines.redis.connections import RedisConnection
-from holdfast.engines.redis.protocol import ScriptCall, bulk
-from holdfast.engines.redis.target import target_at
+from holdfast._transport.redis.connections import RedisConnection
+from holdfast._transport.redis.protocol import ScriptCall, bulk
+from holdfast._transport.redis.target import target_at
 from holdfast.errors import Misuse
 from holdfast.store.data import marker as markers
 from holdfast.store.data.beat import NodeBeat

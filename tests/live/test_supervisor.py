@@ -171,7 +171,7 @@ def test_a_hang_up_ends_every_step(desk: Desk) -> None:
 
 BAR_BESIDE_A_QUESTION = """
 import os, subprocess, sys, types
-from holdfast.cli.progress import BarKeeper
+from holdfast._commands.cli.progress import BarKeeper
 
 with subprocess.Popen(["sh", "-c", f"{sys.argv[1]}; echo; read _"], stdin=-1, stdout=-1) as asker:
     asker.stdout.readline()

@@ -11,12 +11,12 @@ from functools import partial
 
 import pytest
 
+from holdfast._transport.redis.script import Script
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.renewal import registry
 from holdfast.engines.quorum import cell_reads, cells, protocol, scripts
 from holdfast.engines.quorum.cell_copies import CellCopy, Copies
 from holdfast.engines.quorum.rounds import Operation
-from holdfast.engines.redis.scripts import Script
 from holdfast.model import CellSnapshot, ClaimStatus
 from simulator.plan import Fault, Plan
 from simulator.protocols import plan_of

@@ -9,10 +9,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from holdfast import aio, sync
+from holdfast._runtime.asyncio_tasks import AsyncioRuntime
+from holdfast._runtime.threads import ThreadRuntime
 from holdfast.core.session import Session
 from holdfast.engines.memory import MemoryEngine
-from holdfast.runtimes.asyncio_tasks import AsyncioRuntime
-from holdfast.runtimes.threads import ThreadRuntime
 
 
 class Plan:

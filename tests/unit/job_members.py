@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
+from holdfast._commands.jobs.command import JobCommand
+from holdfast._commands.jobs.job_input import JobInput
+from holdfast._commands.jobs.member import JobMember
+from holdfast._commands.jobs.printing import OutputPrinter
+from holdfast._commands.jobs.records import JobRecords
+from holdfast._commands.jobs.report import JobSettings, JobSummary
+from holdfast._commands.jobs.results import completions, dead_letters
 from holdfast.engines.memory import MemoryEngine
-from holdfast.jobs.command import JobCommand
-from holdfast.jobs.job_input import JobInput
-from holdfast.jobs.member import JobMember
-from holdfast.jobs.printing import OutputPrinter
-from holdfast.jobs.records import JobRecords
-from holdfast.jobs.report import JobSettings, JobSummary
-from holdfast.jobs.results import completions, dead_letters
 from holdfast.lab.servers import eventually
 from holdfast.sync import Client
 
@@ -141,4 +141,4 @@ def time_out_when(monkeypatch: pytest.MonkeyPatch, condition: Callable[[list[byt
                     self.function()
                     return
 
-    monkeypatch.setattr("holdfast.jobs.running_command.threading.Timer", Timer)
+    monkeypatch.setattr("holdfast._commands.jobs.running_command.threading.Timer", Timer)

@@ -11,9 +11,9 @@ from pathlib import Path
 import click
 from markdown_it import MarkdownIt
 
-from holdfast.cli.main import holdfast
-from holdfast.cli.parameters import UrlType
-from holdfast.cli.store_options import NodeUrlType
+from holdfast._commands.cli.main import holdfast
+from holdfast._commands.cli.parameters import UrlType
+from holdfast._commands.cli.store_options import NodeUrlType
 
 ROOT = Path(__file__).parents[2]
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]

@@ -12,13 +12,13 @@ from collections.abc import Callable, Generator
 from random import Random
 from typing import Any
 
+from holdfast._transport.redis.nodes.connections import RequestPacker
+from holdfast._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, pack
 from holdfast.contract import LAYOUT
 from holdfast.engines.quorum import cell_openings, cell_reads, cells
 from holdfast.engines.quorum.cell_copies import QuorumCell
 from holdfast.engines.quorum.nodes import NODE_KEYS, NOT_ASKED
 from holdfast.engines.quorum.rounds import Operation, QuorumRound, Replies
-from holdfast.engines.redis.nodes.connections import RequestPacker
-from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, pack
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import CellReply, Fence
 from simulator.backends.real_redis import Database

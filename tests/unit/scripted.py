@@ -12,13 +12,13 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, NamedTuple, TypeVar
 
+from holdfast._runtime.threads import drive
 from holdfast.contract import Deliver, Request
 from holdfast.core.session import Session
 from holdfast.engines.memory import MemoryEngine, MemoryLink
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.hooks import Event
 from holdfast.model import NEVER_S, Signal, Snapshot, Turnstile
-from holdfast.runtimes.threads import drive
 
 T = TypeVar("T")
 

@@ -11,13 +11,13 @@ import pytest
 from scripted import LOCK, Runtime, request_lost, says
 
 import holdfast.testing
+from holdfast._runtime.threads import drive
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks import lease
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.redis.signals import Deduplicator
 from holdfast.errors import AcquireTimeout, LeaseLost, Unavailable
 from holdfast.model import ADMITTED, CHECK, Claim, ClaimStatus, Signal, State
-from holdfast.runtimes.threads import drive
 from holdfast.sync import Lease
 
 

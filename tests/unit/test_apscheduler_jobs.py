@@ -21,7 +21,7 @@ from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
 import holdfast
-from holdfast.clock import monotonic
+from holdfast._util.clock import monotonic
 from holdfast.integrations.apscheduler import LeaderOnly, candidate, last_runs
 from holdfast.integrations.apscheduler.last_runs import KEPT, LastRuns
 from holdfast.integrations.apscheduler.triggers import is_same_trigger

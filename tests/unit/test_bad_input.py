@@ -13,10 +13,10 @@ import pytest
 
 import holdfast
 from holdfast import HoldfastError, Misuse, Unavailable, Unsupported
+from holdfast._runtime.threads import drive
 from holdfast.lab.servers import free_port
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Turnstile
-from holdfast.runtimes.threads import drive
 
 Client = Any
 

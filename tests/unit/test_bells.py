@@ -6,7 +6,7 @@ import threading
 import time
 
 import holdfast
-from holdfast.engines.common.operations import run
+from holdfast._transport.operations import run
 from holdfast.engines.document import bells
 from holdfast.engines.document.links import call_store
 from holdfast.engines.document.steps import Call

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from holdfast.processes.cannot_start import CannotStart
+from holdfast._commands.processes.cannot_start import CannotStart
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the scripts here are a Unix's")
 

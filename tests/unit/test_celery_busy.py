@@ -16,9 +16,9 @@ from celery.signals import task_retry
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, Unavailable
+from holdfast._commands.status.evict import find_claims
 from holdfast.integrations.celery import locked
 from holdfast.lab.servers import eventually
-from holdfast.status.evict import find_claims
 from holdfast.sync import Client
 
 hf = holdfast.connect("memory://test_celery_busy")

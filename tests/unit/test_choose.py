@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 import pytest
 
-from holdfast.choose.choice import Criterion, Rule, choose
-from holdfast.choose.question import Question, with_defaults
+from holdfast._commands.choose.choice import Criterion, Rule, choose
+from holdfast._commands.choose.question import Question, with_defaults
 from holdfast.errors import Misuse
 
 

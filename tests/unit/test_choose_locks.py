@@ -11,13 +11,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from holdfast.choose.deployments import BY_KEY, DEPLOYMENTS, FAULTS
-from holdfast.choose.lock_figures import LockFigures, MeasuredLocks, shipped_lock_figures
-from holdfast.choose.lock_questions import QUESTIONS, LockAnswers
-from holdfast.choose.locking_modes import LockingMode, may_be_sticky
-from holdfast.choose.locks import advise
-from holdfast.choose.question import with_defaults
-from holdfast.choose.shipped import FigureSource
+from holdfast._commands.choose.deployments import BY_KEY, DEPLOYMENTS, FAULTS
+from holdfast._commands.choose.lock_figures import LockFigures, MeasuredLocks, shipped_lock_figures
+from holdfast._commands.choose.lock_questions import QUESTIONS, LockAnswers
+from holdfast._commands.choose.locking_modes import LockingMode, may_be_sticky
+from holdfast._commands.choose.locks import advise
+from holdfast._commands.choose.question import with_defaults
+from holdfast._commands.choose.shipped import FigureSource
 
 RELEASE = shipped_lock_figures()
 ONE = LockFigures(

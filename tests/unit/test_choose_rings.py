@@ -10,11 +10,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from holdfast import placement
-from holdfast.choose.algorithms import CANDIDATES, RingFigures, shipped_ring_figures
-from holdfast.choose.measure_rings import maker, measure
-from holdfast.choose.question import with_defaults
-from holdfast.choose.rings import OTHERS, QUESTIONS, RingAnswers, RingMeasured, advise
-from holdfast.choose.shipped import FigureSource
+from holdfast._commands.choose.algorithms import CANDIDATES, RingFigures, shipped_ring_figures
+from holdfast._commands.choose.measure_rings import maker, measure
+from holdfast._commands.choose.question import with_defaults
+from holdfast._commands.choose.rings import OTHERS, QUESTIONS, RingAnswers, RingMeasured, advise
+from holdfast._commands.choose.shipped import FigureSource
 from holdfast.placement import Node
 
 SIZES = (1, 3, 10, 100, 1000, 10_000, 100_000, 1_000_000)

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from bench import shipped as converter
-from holdfast.choose import shipped
-from holdfast.choose.deployments import BY_KEY, DEPLOYMENTS, FAULTS, KEPT, STOPS
-from holdfast.choose.lock_figures import shipped_lock_figures
-from holdfast.choose.locking_modes import strategies
+from holdfast._commands.choose import shipped
+from holdfast._commands.choose.deployments import BY_KEY, DEPLOYMENTS, FAULTS, KEPT, STOPS
+from holdfast._commands.choose.lock_figures import shipped_lock_figures
+from holdfast._commands.choose.locking_modes import strategies
 from tools import choosing_page
 
 ROOT = Path(__file__).parents[2]
@@ -113,7 +113,7 @@ def test_the_page_of_choosing_has_the_table_of_this_data() -> None:
 
 def test_the_wheel_has_the_data() -> None:
     patterns = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["package-data"]
-    files = [file.name for file in resources.files("holdfast.choose").joinpath("measured").iterdir()]
+    files = [file.name for file in resources.files("holdfast._commands.choose").joinpath("measured").iterdir()]
     assert {f"{name}.json" for name in ("deployments", *MADE)} == set(files)
     for file in files:
-        assert any(fnmatch.fnmatch(f"measured/{file}", pattern) for pattern in patterns["holdfast.choose"])
+        assert any(fnmatch.fnmatch(f"measured/{file}", pattern) for pattern in patterns["holdfast._commands.choose"])

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from holdfast.cli.main import VERBS, holdfast
+from holdfast._commands.cli.main import VERBS, holdfast
 
 
 def completed(shell: str, line: str) -> str:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from holdfast import Misuse, Unavailable
-from holdfast.engines.common.connection_pool import IDLE_S, ConnectionPool, NoFreeConnection
+from holdfast._transport.connection_pool import IDLE_S, ConnectionPool, NoFreeConnection
 from holdfast.lab.servers import eventually
 
 

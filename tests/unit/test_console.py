@@ -14,13 +14,13 @@ import httpx
 import pytest
 
 import holdfast
-from holdfast.console import collector, updates
-from holdfast.console.app import ConsoleSettings
-from holdfast.console.collector import SHARE, StatusCollector
-from holdfast.console.serve import TOKEN, listen, server_of
+from holdfast._commands.console import collector, updates
+from holdfast._commands.console.app import ConsoleSettings
+from holdfast._commands.console.collector import SHARE, StatusCollector
+from holdfast._commands.console.serve import TOKEN, listen, server_of
+from holdfast._runtime.threads import drive
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
-from holdfast.runtimes.threads import drive
 from holdfast.testing.threads import FakeClient
 
 SECRET = "0123456789abcdef"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from holdfast.processes.cpus import usable_cpus
+from holdfast._commands.processes.cpus import usable_cpus
 
 V1 = "5:memory:/docker/1\n4:cpu,cpuacct:/docker/1\n0::/"
 

@@ -17,6 +17,9 @@ import trio
 
 import holdfast
 from holdfast import Misuse, Unavailable, aio
+from holdfast._runtime import trio_tasks
+from holdfast._runtime.asyncio_tasks import AsyncioRuntime
+from holdfast._runtime.threads import ThreadMailbox
 from holdfast.contract import Request
 from holdfast.core import engine_client
 from holdfast.core.claim_state import ClaimState
@@ -32,9 +35,6 @@ from holdfast.engines.sqlite.process import in_transaction
 from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually
 from holdfast.model import NEVER_S, Claim, Turnstile
-from holdfast.runtimes import trio_tasks
-from holdfast.runtimes.asyncio_tasks import AsyncioRuntime
-from holdfast.runtimes.threads import ThreadMailbox
 
 CROWD = 500
 COST_S = 0.01

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from document_clients import LOCK, FaultyStore, Machine
 
-from holdfast.clock import wall
+from holdfast._util.clock import wall
 from holdfast.contract import TOMBSTONE_S
 from holdfast.doctor.document import judge
 from holdfast.engines.common.queue_change import QueueChange

@@ -13,7 +13,8 @@ from click.testing import CliRunner
 from document_clients import LOCK, FaultyStore, Machine
 
 import holdfast
-from holdfast.cli.engine_options import engine_options
+from holdfast._commands.cli.engine_options import engine_options
+from holdfast._commands.jobs.records import JobRecords
 from holdfast.engines.document import Document, Throttled
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.link_operations import LinkOperations
@@ -23,7 +24,6 @@ from holdfast.engines.document.requests import Deadline
 from holdfast.engines.document.steps import Call, Pause, Wait
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
-from holdfast.jobs.records import JobRecords
 from holdfast.lab.servers import eventually
 from holdfast.model import NEVER_S, Change, Fence, State
 

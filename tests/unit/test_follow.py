@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from holdfast._commands.status import follow
+from holdfast._commands.status.follow import StatusEvent, StatusFollower
+from holdfast._commands.status.overview import Failover, Overview, gather
+from holdfast._commands.status.partitions import PartitionsStatus, PartitionStatus
+from holdfast._runtime.threads import drive
 from holdfast.core.changes import ChangeStep, FailoverChange
-from holdfast.runtimes.threads import drive
-from holdfast.status import follow
-from holdfast.status.follow import StatusEvent, StatusFollower
-from holdfast.status.overview import Failover, Overview, gather
-from holdfast.status.partitions import PartitionsStatus, PartitionStatus
 from holdfast.testing.threads import FakeClient
 
 

@@ -25,7 +25,7 @@ def test_only_one_module_takes_the_time_from_where_such_libraries_replace_it() -
             found = re.findall(
                 r"^[^#`]*\b(?:time\.(?:time|monotonic)\b|from time import .*)", file.read_text(), re.MULTILINE
             )
-            assert not found, f"{file}: use holdfast.clock instead of {found}"
+            assert not found, f"{file}: use holdfast._util.clock instead of {found}"
 
 
 @pytest.mark.parametrize("engine", ["memory", "sqlite"])

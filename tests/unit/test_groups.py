@@ -17,11 +17,11 @@ from signal_handlers import HandlerAtLine
 
 import holdfast
 from holdfast import HoldfastError, Misuse, Unavailable, testing
+from holdfast._runtime.threads import drive
 from holdfast.core.groups import group as groups
 from holdfast.core.groups.roster import Member
 from holdfast.engines.memory import CAPABILITIES
 from holdfast.model import UNBOUNDED, Claim, Turnstile
-from holdfast.runtimes.threads import drive
 
 GROUP = Turnstile("group", "g", UNBOUNDED, announces=True)
 TTL_S = 15

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import click
 import pytest
 
-from holdfast.cli.main import VERBS, holdfast
+from holdfast._commands.cli.main import VERBS, holdfast
 
 
 def contexts(command: click.Command, name: str, parent: click.Context | None = None) -> Iterator[click.Context]:

@@ -18,6 +18,7 @@ from lease_lives import Observed, ended, lives, observed_run
 from scripted import LOCK, Runtime
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, Poll, Unavailable, aio, sync
+from holdfast._runtime.threads import drive
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.memory import MemoryEngine
@@ -25,7 +26,6 @@ from holdfast.hooks import ENDS, KINDS, Event
 from holdfast.hooks.event import LeaseLife
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim
-from holdfast.runtimes.threads import drive
 
 CLAIM = Claim("c", 1, 15.0)
 

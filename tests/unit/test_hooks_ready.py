@@ -23,12 +23,12 @@ from prometheus_client import CollectorRegistry, Counter
 from scripted import LOCK, Runtime
 
 from holdfast import AcquireTimeout, Misuse, hooks, sync
+from holdfast._runtime.threads import drive
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks import KINDS
 from holdfast.model import Claim
-from holdfast.runtimes.threads import drive
 
 # -- Prometheus
 

@@ -125,7 +125,7 @@ def test_a_blocking_client_loads_no_asyncio() -> None:
 
 def test_no_verb_needs_the_client_library_of_an_engine() -> None:
     missing = ["redis", "kazoo", "psycopg", "pymysql", "pymongo", "boto3", "botocore", "kubernetes"]
-    verbs = [f"holdfast.cli.{file.stem}" for file in (ROOT / "cli").glob("*.py")]
+    verbs = [f"holdfast._commands.cli.{file.stem}" for file in (ROOT / "cli").glob("*.py")]
     code = f"import sys; sys.modules.update(dict.fromkeys({missing})); import {', '.join(verbs)}"
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")

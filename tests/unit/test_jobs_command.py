@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from job_members import time_out_when, until
 
+from holdfast._commands.jobs.collecting import OUT_BYTES
+from holdfast._commands.jobs.command import JobCommand
+from holdfast._commands.jobs.items import ARGUMENT_BYTES
+from holdfast._commands.jobs.running_command import CommandOutcome, RunningCommand
+from holdfast._commands.processes.cannot_start import CannotStart
 from holdfast.errors import Misuse
-from holdfast.jobs.collecting import OUT_BYTES
-from holdfast.jobs.command import JobCommand
-from holdfast.jobs.items import ARGUMENT_BYTES
-from holdfast.jobs.running_command import CommandOutcome, RunningCommand
-from holdfast.processes.cannot_start import CannotStart
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 
@@ -109,7 +109,7 @@ def test_a_file_that_a_shell_has_passed_on_reaches_the_command(monkeypatch: pyte
     fd = os.open(tmp_path / "words", os.O_RDONLY)
     try:
         os.set_inheritable(fd, True)
-        monkeypatch.setattr("holdfast.processes.environment._STARTED_WITH", [fd])
+        monkeypatch.setattr("holdfast._commands.processes.environment._STARTED_WITH", [fd])
         assert run("cat", f"/dev/fd/{fd}", "{}", lines=[b"/dev/null"]).outputs == ("here",)
     finally:
         os.close(fd)
@@ -205,7 +205,7 @@ def _is_zombie(pid: int) -> bool:
 
 
 def test_sigkill_follows_where_sigterm_is_ignored(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr("holdfast.jobs.running_command.GRACE_S", 0.2)
+    monkeypatch.setattr("holdfast._commands.jobs.running_command.GRACE_S", 0.2)
     ready = tmp_path / "ready"
     running, outcomes = (
         RunningCommand(JobCommand(("sh", "-c", "trap '' TERM; touch $1; sleep 100", "sh", "{}"))),
@@ -234,7 +234,7 @@ def test_one_that_ends_in_time_is_left_alone() -> None:
 def test_what_ignores_sigterm_is_killed_after_its_time_whoever_of_the_group_it_is(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, collect: bool
 ) -> None:
-    monkeypatch.setattr("holdfast.jobs.running_command.GRACE_S", 0.5)
+    monkeypatch.setattr("holdfast._commands.jobs.running_command.GRACE_S", 0.5)
     pids = tmp_path / "pids"
     time_out_when(monkeypatch, lambda _: pids.exists() and len(pids.read_text().split()) == 2)
     stubborn = f"(trap '' TERM; echo started >> {pids}; sleep 100; sleep 100) & echo $! >> {pids}; wait"
@@ -248,7 +248,7 @@ def test_what_ignores_sigterm_is_killed_after_its_time_whoever_of_the_group_it_i
 def test_one_that_was_stopped_while_it_was_being_ended_is_not_a_failure(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr("holdfast.jobs.running_command.GRACE_S", 30)
+    monkeypatch.setattr("holdfast._commands.jobs.running_command.GRACE_S", 30)
     ready, begun = tmp_path / "ready", tmp_path / "begun"
     time_out_when(monkeypatch, lambda _: begun.exists())
     ending = f"trap 'touch {ready}' TERM; touch {begun}; while :; do sleep 0.01; done"

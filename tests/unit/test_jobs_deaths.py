@@ -12,21 +12,21 @@ import pytest
 from client_control import renew_now
 from job_members import JOB, Fleet, Later, lines, until
 
+from holdfast._commands.jobs.command import JobCommand
+from holdfast._commands.jobs.items import item
+from holdfast._commands.jobs.job_input import JobInput
+from holdfast._commands.jobs.member import JobMember
+from holdfast._commands.jobs.publishing import publish
+from holdfast._commands.jobs.records import JobRecords
+from holdfast._commands.jobs.report import JobSettings
+from holdfast._commands.jobs.results import completions
+from holdfast._commands.jobs.state import PartitionCounters
+from holdfast._runtime.threads import drive
 from holdfast.contract import Request
 from holdfast.core.partitions.membership import partition_turnstile
 from holdfast.engines.memory import MemoryEngine, MemoryLink
 from holdfast.errors import HoldfastError, OutcomeUnknown, StaleToken
-from holdfast.jobs.command import JobCommand
-from holdfast.jobs.items import item
-from holdfast.jobs.job_input import JobInput
-from holdfast.jobs.member import JobMember
-from holdfast.jobs.publishing import publish
-from holdfast.jobs.records import JobRecords
-from holdfast.jobs.report import JobSettings
-from holdfast.jobs.results import completions
-from holdfast.jobs.state import PartitionCounters
 from holdfast.model import Change, State
-from holdfast.runtimes.threads import drive
 from holdfast.sync import Client, Lease, OpenCell
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")

@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 from job_members import Fleet, lines, until
 
-from holdfast.jobs.job_input import JobInput
-from holdfast.jobs.member import JobMember
-from holdfast.jobs.printing import OutputPrinter
+from holdfast._commands.jobs.job_input import JobInput
+from holdfast._commands.jobs.member import JobMember
+from holdfast._commands.jobs.printing import OutputPrinter
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 
 
 @pytest.fixture
 def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
-    monkeypatch.setattr("holdfast.jobs.member.LOOK_MAX_S", 0.05)
-    monkeypatch.setattr("holdfast.jobs.member.SETTLE_S", 0.05)
+    monkeypatch.setattr("holdfast._commands.jobs.member.LOOK_MAX_S", 0.05)
+    monkeypatch.setattr("holdfast._commands.jobs.member.SETTLE_S", 0.05)
     fleet = Fleet(tmp_path)
     yield fleet
     fleet.close()
@@ -30,8 +30,8 @@ def ordered(fleet: Fleet, items: Sequence[bytes], then: str = "", **options: Any
 
 
 def test_items_start_in_order_from_all_partitions_and_blocks(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("holdfast.jobs.items.grouped.__defaults__", (3,))
-    monkeypatch.setattr("holdfast.jobs.in_order.BLOCK_ITEMS", 3)
+    monkeypatch.setattr("holdfast._commands.jobs.items.grouped.__defaults__", (3,))
+    monkeypatch.setattr("holdfast._commands.jobs.in_order.BLOCK_ITEMS", 3)
     assert ordered(fleet, lines(40), workers=1, partitions=4).run().done == 40
     assert fleet.log.read_bytes().splitlines() == lines(40)
 

@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast.errors import Misuse
-from holdfast.jobs.items import (
+from holdfast._commands.jobs.items import (
     LINE_BYTES,
     InputFingerprint,
     JobItem,
@@ -20,7 +19,8 @@ from holdfast.jobs.items import (
     pack,
     unpack,
 )
-from holdfast.jobs.job_input import JobInput
+from holdfast._commands.jobs.job_input import JobInput
+from holdfast.errors import Misuse
 
 LINES = st.lists(st.binary(max_size=12).map(lambda line: line.translate(None, b"\n\r\0")), max_size=40)
 
@@ -119,10 +119,10 @@ def test_what_is_packed_is_unpacked(lines: list[tuple[bytes, int]]) -> None:
 
 def test_blocks_are_bounded_in_number_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
     items = [item(b"%06d" % number, 1) for number in range(10)] + [item(b"x" * 100, 1)]
-    monkeypatch.setattr("holdfast.jobs.items.BLOCK_BYTES", 18)
+    monkeypatch.setattr("holdfast._commands.jobs.items.BLOCK_BYTES", 18)
     assert [one for block in blocks(items) for one in block] == items
     assert [len(block) for block in blocks(items)] == [3, 3, 3, 1, 1]
-    monkeypatch.setattr("holdfast.jobs.items.BLOCK_BYTES", 10_000)
+    monkeypatch.setattr("holdfast._commands.jobs.items.BLOCK_BYTES", 10_000)
     assert [len(run) for run in grouped(items, lambda one: len(one.line), 4)] == [4, 4, 3]
 
 

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from job_members import Fleet, lines, until
 
+from holdfast._commands.jobs.items import JobItem
+from holdfast._commands.jobs.partition import OwnedPartition
+from holdfast._commands.jobs.state import JobState
 from holdfast.contract import Request
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import Misuse
-from holdfast.jobs.items import JobItem
-from holdfast.jobs.partition import OwnedPartition
-from holdfast.jobs.state import JobState
 from holdfast.model import CellReply, CellSnapshot, Change, Fence
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
@@ -63,7 +63,7 @@ def test_no_request_grows_with_the_job(fleet: Fleet) -> None:
 
 
 def test_a_member_holds_a_few_blocks_of_what_is_left_and_no_more(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("holdfast.jobs.items.grouped.__defaults__", (10,))
+    monkeypatch.setattr("holdfast._commands.jobs.items.grouped.__defaults__", (10,))
     most = 0
 
     def watched(part: OwnedPartition, fresh: Sequence[JobItem]) -> None:
@@ -81,7 +81,7 @@ def test_a_member_holds_a_few_blocks_of_what_is_left_and_no_more(fleet: Fleet, m
 def test_an_heir_begins_where_the_last_owner_was_and_asks_nothing_of_what_nobody_began(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("holdfast.jobs.items.grouped.__defaults__", (10,))
+    monkeypatch.setattr("holdfast._commands.jobs.items.grouped.__defaults__", (10,))
     fleet.engine = engine = Watched()
     first = fleet.start(fleet.member(lines(100), fleet.logging(fleet.gate(46).line), workers=1, partitions=1))
     until(lambda: len(fleet.ran) == 46)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from job_members import Fleet, lines, time_out_when, until
 
-from holdfast.processes.cannot_start import CannotStart
+from holdfast._commands.processes.cannot_start import CannotStart
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from job_members import JOB, Fleet, lines, until
 
+from holdfast._commands.jobs.dry_run import planned_commands
+from holdfast._commands.jobs.job_input import JobInput
+from holdfast._commands.jobs.records import NOTES
 from holdfast.errors import Misuse
-from holdfast.jobs.dry_run import planned_commands
-from holdfast.jobs.job_input import JobInput
-from holdfast.jobs.records import NOTES
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

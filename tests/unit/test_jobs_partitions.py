@@ -2,9 +2,9 @@
 
 from types import SimpleNamespace
 
-from holdfast.jobs.items import JobItem
-from holdfast.jobs.partition import OwnedPartition
-from holdfast.jobs.partitions import OwnedPartitions
+from holdfast._commands.jobs.items import JobItem
+from holdfast._commands.jobs.partition import OwnedPartition
+from holdfast._commands.jobs.partitions import OwnedPartitions
 
 ROOM = 10_000
 

@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from holdfast.cli.each_output import warn_of_braces
+from holdfast._commands.cli.each_output import warn_of_braces
+from holdfast._commands.jobs.command import JobCommand
 from holdfast.errors import Misuse
-from holdfast.jobs.command import JobCommand
 
 
 def test_with_another_placeholder_braces_stay_as_they_are() -> None:

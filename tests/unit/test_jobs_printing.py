@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from job_members import Fleet, lines
 
+from holdfast._commands.jobs.printing import OutputPrinter
 from holdfast.errors import HoldfastError
-from holdfast.jobs.printing import OutputPrinter
 from holdfast.lab.servers import eventually
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
@@ -49,7 +49,7 @@ def test_only_the_try_that_is_recorded_prints_to_stdout(
 def test_an_item_whose_lease_was_lost_is_neither_printed_nor_recorded(
     fleet: Fleet, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("holdfast.jobs.partition.OwnedPartition.lost", property(lambda part: bool(fleet.ran)))
+    monkeypatch.setattr("holdfast._commands.jobs.partition.OwnedPartition.lost", property(lambda part: bool(fleet.ran)))
     member = fleet.member(lines(1), fleet.logging("echo out"), partitions=1, printer=OutputPrinter())
     later = fleet.start(member)
     eventually(lambda: member._summary.refused)
@@ -105,7 +105,7 @@ def test_an_item_whose_output_does_not_fit_on_the_disk_is_not_done(
     def full(target: int, data: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("holdfast.jobs.capturing.write", full)
+    monkeypatch.setattr("holdfast._commands.jobs.capturing.write", full)
     with pytest.raises(HoldfastError, match="No space left on device; set TMPDIR to use another folder"):
         fleet.member(lines(1), ("sh", "-c", "seq 100000", "{}"), printer=OutputPrinter()).run()
     assert not fleet.records()
@@ -114,7 +114,7 @@ def test_an_item_whose_output_does_not_fit_on_the_disk_is_not_done(
 def test_a_process_that_keeps_the_output_open_does_not_hold_up_the_job(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("holdfast.jobs.collecting.LATE_S", 0.1)
+    monkeypatch.setattr("holdfast._commands.jobs.collecting.LATE_S", 0.1)
     pid = fleet.folder / "pid"
     command = ("sh", "-c", f"sleep 600 & echo $! > {pid}; echo here", "{}")
     try:

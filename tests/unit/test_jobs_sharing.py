@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from job_members import Fleet, lines, until
 
+from holdfast._commands.jobs.items import InputFingerprint
+from holdfast._commands.jobs.sharing import WorkSharing
+from holdfast._commands.jobs.state import JobCounters, PartitionCounters, PublishedInput
 from holdfast.core.partitions.assignment import Assignment
 from holdfast.core.partitions.worker import Worker
-from holdfast.jobs.items import InputFingerprint
-from holdfast.jobs.sharing import WorkSharing
-from holdfast.jobs.state import JobCounters, PartitionCounters, PublishedInput
 
 PARTITIONS = 64
 
@@ -74,7 +74,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
 
 @pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 def test_idle_workers_take_over_from_a_member_that_is_stuck(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("holdfast.jobs.member.LOOK_MAX_S", 0.05)
+    monkeypatch.setattr("holdfast._commands.jobs.member.LOOK_MAX_S", 0.05)
     gate = fleet.gate()
     stuck = fleet.start(fleet.member(lines(16), fleet.logging(gate.line), name="stuck", workers=1, partitions=None))
     try:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from holdfast._commands.jobs.command import JobCommand
+from holdfast._commands.jobs.running_command import CommandOutcome, RunningCommand
 from holdfast.errors import Misuse
-from holdfast.jobs.command import JobCommand
-from holdfast.jobs.running_command import CommandOutcome, RunningCommand
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

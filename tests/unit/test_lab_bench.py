@@ -15,6 +15,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from holdfast._util.numbers import duration, number, percent, percentile
 from holdfast.core.locks.waiting import Queue
 from holdfast.errors import HoldfastError
 from holdfast.lab.bench.chart import MEASURES, chart, decades
@@ -25,7 +26,6 @@ from holdfast.lab.bench.waiting import STRATEGIES, WaitingRow, median
 from holdfast.lab.bench.worker import HANDOVERS
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.numbers import duration, number, percent, percentile
 
 SVG = "{http://www.w3.org/2000/svg}"
 

@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from holdfast import contract, engines, model, text_input
-from holdfast.console import app
+from holdfast import contract, engines, model
+from holdfast._commands.console import app
+from holdfast._commands.jobs import items, records
+from holdfast._util import text_input
 from holdfast.core.locks import options
 from holdfast.core.partitions import membership
 from holdfast.engines.etcd import engine as etcd
@@ -20,7 +22,6 @@ from holdfast.engines.quorum import engine as quorum
 from holdfast.engines.redis import engine as redis
 from holdfast.engines.zookeeper import engine as zookeeper
 from holdfast.errors import Misuse
-from holdfast.jobs import items, records
 from holdfast.placement import anchor, maglev, multiprobe, nodes_file, ring
 from holdfast.store.data import map as store_map
 from holdfast.store.data import validation
@@ -76,9 +77,9 @@ SCRIPT = """
 import json, pathlib, resource, sys
 import holdfast, holdfast.aio, holdfast.fence
 from holdfast import placement
-import holdfast.status.evict
+import holdfast._commands.status.evict
 from holdfast import status
-from holdfast.leadership import state_file
+from holdfast._commands.leadership import state_file
 from holdfast.placement import nodes_file
 
 def load_text(name, text):

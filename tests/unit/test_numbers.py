@@ -1,6 +1,6 @@
 """Short texts for numbers and durations."""
 
-from holdfast.numbers import duration, number
+from holdfast._util.numbers import duration, number
 
 
 def test_a_value_that_is_rounded_up_to_a_thousand_gets_the_next_unit() -> None:

@@ -7,7 +7,7 @@ import math
 import click
 import pytest
 
-from holdfast.cli.parameters import DURATION, DurationType, as_duration
+from holdfast._commands.cli.parameters import DURATION, DurationType, as_duration
 
 
 @pytest.mark.parametrize(

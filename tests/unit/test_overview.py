@@ -6,6 +6,10 @@ import dataclasses
 
 import pytest
 
+from holdfast._commands.status import overview
+from holdfast._commands.status.members import ALIVE, SUSPECT, LeaseLengths
+from holdfast._commands.status.overview import Overview, gather
+from holdfast._runtime.threads import drive
 from holdfast.core.changes import ChangeStep, FailoverChange
 from holdfast.core.engine_client import REQUESTS_AT_ONCE
 from holdfast.core.groups.failure_detector import HeartbeatHistory
@@ -15,10 +19,6 @@ from holdfast.core.partitions.membership import MemberInfo
 from holdfast.core.partitions.worker import Worker
 from holdfast.errors import Unavailable
 from holdfast.model import ClaimView, Snapshot
-from holdfast.runtimes.threads import drive
-from holdfast.status import overview
-from holdfast.status.members import ALIVE, SUSPECT, LeaseLengths
-from holdfast.status.overview import Overview, gather
 from holdfast.sync import Client
 from holdfast.testing.threads import FakeClient
 

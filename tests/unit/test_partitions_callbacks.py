@@ -15,12 +15,12 @@ from ledger import Ledger, is_even, moving, owners_of, until
 from scripted import Runtime, unavailable
 
 from holdfast import LeaseLost, Misuse, StaleToken, aio, sync
+from holdfast._runtime.threads import drive
 from holdfast.core.partitions import callbacks
 from holdfast.core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
 from holdfast.core.partitions.share import ShareBase
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Claim, Signal
-from holdfast.runtimes.threads import drive
 
 COUNT = 32
 

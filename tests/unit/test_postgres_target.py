@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from holdfast._util.secret_url import SecretUrl
 from holdfast.engines import engine_for
 from holdfast.engines.postgres.engine import Postgres, PostgresEngine
 from holdfast.errors import HoldfastError, Misuse
-from holdfast.secret_url import SecretUrl
 
 
 def hosts(url: str) -> list[bytes]:

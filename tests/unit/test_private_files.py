@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import holdfast
+from holdfast._commands.leadership.state_file import StateFile, probe
 from holdfast.errors import Misuse
 from holdfast.lab.history import Writer
-from holdfast.leadership.state_file import StateFile, probe
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes")
 

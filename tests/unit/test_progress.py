@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from holdfast.cli.progress import BarKeeper, progress_bar
-from holdfast.jobs.printing import OutputPrinter
+from holdfast._commands.cli.progress import BarKeeper, progress_bar
+from holdfast._commands.jobs.printing import OutputPrinter
 
 
 class Stream(io.StringIO):
@@ -43,9 +43,9 @@ def test_only_a_terminal_that_can_overwrite_a_line_shows_it(
 def test_the_bar_gives_way_only_to_output_on_the_screen_and_returns_at_once(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], output: bytes, is_terminal: bool, screen: str
 ) -> None:
-    monkeypatch.setattr("holdfast.cli.progress.REDRAW_S", 600)
-    monkeypatch.setattr("holdfast.cli.progress.stat", SimpleNamespace(S_ISREG=lambda mode: not is_terminal))
-    monkeypatch.setattr("holdfast.cli.progress.is_terminal_asking", lambda: False)
+    monkeypatch.setattr("holdfast._commands.cli.progress.REDRAW_S", 600)
+    monkeypatch.setattr("holdfast._commands.cli.progress.stat", SimpleNamespace(S_ISREG=lambda mode: not is_terminal))
+    monkeypatch.setattr("holdfast._commands.cli.progress.is_terminal_asking", lambda: False)
     monkeypatch.setattr("os.isatty", lambda descriptor: is_terminal)
     with contextlib.closing(BarKeeper(SimpleNamespace(refresh=lambda: os.write(2, b"<bar>")))) as keeper:
         printer = OutputPrinter(keeper.aside)

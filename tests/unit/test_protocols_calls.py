@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from scripted import LOCK, START_S, Runtime, done, reply_lost, request_lost, unavailable
 
+from holdfast._runtime.threads import drive
 from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.groups import group
 from holdfast.core.locks import lease
@@ -15,7 +16,6 @@ from holdfast.core.locks.options import LockSpec
 from holdfast.core.renewal import releases
 from holdfast.errors import LeaseLost, Misuse, Unavailable
 from holdfast.model import Claim, State
-from holdfast.runtimes.threads import drive
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ import pytest
 from scripted import LOCK, START_S, Box, Runtime, reply_lost, request_lost, unavailable
 
 from holdfast import model
+from holdfast._runtime.threads import drive
 from holdfast.core import cell
 from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.groups.group import group_turnstile, watch
@@ -20,7 +21,6 @@ from holdfast.core.renewal import log_lines, releases
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import LeaseLost, Misuse, StaleToken
 from holdfast.model import Change, Claim, Turnstile
-from holdfast.runtimes.threads import drive
 from holdfast.sync import Lease
 
 TTL_S = 15.0

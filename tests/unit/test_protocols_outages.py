@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from scripted import LOCK, START_S, Runtime, done, reply_lost, request_lost, unavailable
 
+from holdfast._runtime.threads import drive
 from holdfast.contract import Deliver
 from holdfast.core import cell
 from holdfast.core.locks import lease
@@ -15,7 +16,6 @@ from holdfast.core.locks.options import LockSpec
 from holdfast.core.locks.waiting import Queue
 from holdfast.errors import OutcomeUnknown, StaleToken, Unavailable
 from holdfast.model import Change, Claim, Fence
-from holdfast.runtimes.threads import drive
 
 
 class Faulty(Runtime):

@@ -10,13 +10,13 @@ import pytest
 from scripted import LOCK, START_S, Runtime, done, request_lost, says
 
 from holdfast import model
+from holdfast._runtime.threads import drive
 from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.locks import lease
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Spin
 from holdfast.errors import AcquireTimeout, Misuse, OutcomeUnknown, Unavailable
 from holdfast.model import Claim, ClaimStatus, Signal, State
-from holdfast.runtimes.threads import drive
 
 HOLDER = Claim("holder", 1, 600.0)
 

@@ -10,10 +10,10 @@ from collections.abc import Callable, Collection, Sequence
 import pytest
 from quorum_cells_model import Model
 
+from holdfast._transport.redis.script import Script
 from holdfast.engines.quorum import cell_copies, cell_openings, cell_scripts
 from holdfast.engines.quorum.cell_copies import QuorumCell, Stamp
 from holdfast.engines.quorum.rounds import Operation
-from holdfast.engines.redis.scripts import Script
 from holdfast.lab.checkers import linearizable
 
 

@@ -16,14 +16,14 @@ from quorum_model import Node, Rules
 
 import holdfast
 from holdfast import aio
+from holdfast._transport.redis.nodes.handshake import identify
+from holdfast._transport.redis.protocol import ErrorReply
 from holdfast.contract import Request
 from holdfast.engines import engine_for
 from holdfast.engines.quorum.engine import QuorumEngine, QuorumOperation
 from holdfast.engines.quorum.nodes import QuorumNodes
 from holdfast.engines.quorum.rounds import QuorumRound, answered_by, everywhere, majority
 from holdfast.engines.quorum.scripts import TAKE
-from holdfast.engines.redis.nodes.handshake import identify
-from holdfast.engines.redis.protocol import ErrorReply
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.quorum import QuorumServers, url_of

@@ -10,14 +10,14 @@ from typing import Any, TypeVar
 
 import pytest
 
+from holdfast._transport.operations import run
+from holdfast._transport.redis.nodes.connections import RequestPacker
+from holdfast._transport.redis.protocol import CHANNELS, ErrorReply, pack
 from holdfast.contract import Request
-from holdfast.engines.common.operations import run
 from holdfast.engines.quorum import engine as engines
 from holdfast.engines.quorum.engine import QuorumEngine
 from holdfast.engines.quorum.nodes import QuorumNodes, RoundReplies
 from holdfast.engines.quorum.rounds import QuorumRound
-from holdfast.engines.redis.nodes.connections import RequestPacker
-from holdfast.engines.redis.protocol import CHANNELS, ErrorReply, pack
 from holdfast.errors import Unavailable
 from holdfast.model import Claim, State, Turnstile
 from simulator.backends.real_redis import Database

@@ -9,6 +9,7 @@ import pytest
 
 pytest.importorskip("redis")
 
+from holdfast._transport.redis.protocol import ErrorReply, ScriptCall, bulk
 from holdfast.engines import engine_for
 from holdfast.engines.redis.deployments import (
     ClusterAddresses,
@@ -17,7 +18,6 @@ from holdfast.engines.redis.deployments import (
     deployment_at,
     split_acks,
 )
-from holdfast.engines.redis.protocol import ErrorReply, ScriptCall, bulk
 from holdfast.engines.redis.slots import SlotMap, load_slots, route, slot_of
 from holdfast.errors import Misuse, Unavailable
 

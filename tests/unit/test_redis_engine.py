@@ -18,11 +18,11 @@ import pytest
 
 redis = pytest.importorskip("redis")
 
+from holdfast._transport.redis.protocol import ACL_HELP  # noqa: E402
 from holdfast.contract import Request  # noqa: E402
 from holdfast.engines.memory import MemoryEngine  # noqa: E402
 from holdfast.engines.redis.engine import RedisEngine  # noqa: E402
 from holdfast.engines.redis.links import RedisLink  # noqa: E402
-from holdfast.engines.redis.protocol import ACL_HELP  # noqa: E402
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported  # noqa: E402
 from holdfast.lab.servers import eventually, free_port  # noqa: E402
 from holdfast.lab.servers.redis import RedisServer  # noqa: E402
@@ -437,7 +437,7 @@ def test_a_call_is_bounded_by_its_timeout_and_its_outcome_is_unknown(own_user: U
 def test_a_connection_closed_while_idle_is_replaced_without_a_word(
     user: User, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("holdfast.engines.common.connection_pool.IDLE_S", 0.0)
+    monkeypatch.setattr("holdfast._transport.connection_pool.IDLE_S", 0.0)
     user.enter("a")
     server.client.client_kill_filter(_type="normal", skipme=True)
     assert user.leave("a")

@@ -15,11 +15,11 @@ import pytest
 
 pytest.importorskip("redis")
 
+from holdfast._transport.redis.script import Script
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.memory import MemoryEngine
 from holdfast.engines.redis import lock_scripts
 from holdfast.engines.redis.engine import RedisEngine
-from holdfast.engines.redis.scripts import Script
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, State, Turnstile
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from holdfast.engines.redis.nodes.group import ServerIdentity
-from holdfast.engines.redis.nodes.handshake import identify
-from holdfast.engines.redis.protocol import ErrorReply
+from holdfast._transport.redis.nodes.group import ServerIdentity
+from holdfast._transport.redis.nodes.handshake import identify
+from holdfast._transport.redis.protocol import ErrorReply
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 
 INFO = b"redis_version:7.0.0\r\nredis_mode:standalone\r\nrole:master\r\nrun_id:abc\r\n"

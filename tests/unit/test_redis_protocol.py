@@ -11,11 +11,11 @@ import pytest
 
 pytest.importorskip("redis")
 
+from holdfast._transport.redis.connections import open_connection
+from holdfast._transport.redis.protocol import CrossSlot, ErrorReply, ReplyParser, exception_for, pack, parse_signals
 from holdfast.contract import Request
 from holdfast.engines import engine_for
-from holdfast.engines.redis.connections import open_connection
 from holdfast.engines.redis.links import RedisLinkBase
-from holdfast.engines.redis.protocol import CrossSlot, ErrorReply, ReplyParser, exception_for, pack, parse_signals
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.model import Fence, Signal
 

@@ -10,7 +10,7 @@ import pytest
 
 import holdfast
 from holdfast import aio, hooks, placement, sync, testing
-from holdfast.cli.main import VERBS
+from holdfast._commands.cli.main import VERBS
 from tools.reference import api, pages
 from tools.reference.__main__ import main
 

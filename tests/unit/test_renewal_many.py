@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from scripted import START_S, Box, Runtime, reply_lost, unavailable
 
+from holdfast._runtime.threads import drive
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks import lease
 from holdfast.core.locks.options import LockSpec
@@ -24,7 +25,6 @@ from holdfast.core.renewal.schedule import RenewalSchedule
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import Unavailable
 from holdfast.model import Turnstile
-from holdfast.runtimes.threads import drive
 
 
 class Small(MemoryEngine):

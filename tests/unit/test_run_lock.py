@@ -10,12 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import holdfast
+from holdfast._commands.processes import run
+from holdfast._commands.processes.run_lock import MOST_HOLDERS, HeldLock, RunLock
+from holdfast._runtime.threads import drive
 from holdfast.errors import AcquireTimeout, Misuse, Unsupported
 from holdfast.lab.servers import eventually
 from holdfast.model import UNBOUNDED, Turnstile
-from holdfast.processes import run
-from holdfast.processes.run_lock import MOST_HOLDERS, HeldLock, RunLock
-from holdfast.runtimes.threads import drive
 
 ALONE, SHARED = 1, None
 

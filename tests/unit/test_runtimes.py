@@ -11,10 +11,10 @@ from collections.abc import Callable
 
 import pytest
 
+from holdfast._runtime.asyncio_tasks import AsyncioRuntime
+from holdfast._runtime.threads import ThreadMailbox, ThreadRuntime, drive
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Signal
-from holdfast.runtimes.asyncio_tasks import AsyncioRuntime
-from holdfast.runtimes.threads import ThreadMailbox, ThreadRuntime, drive
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def test_a_protocol_that_awaits_something_foreign_fails_loudly() -> None:
 INTERRUPTED = """
 import gc, linecache, signal, sys, threading, time
 from holdfast.engines.memory import MemoryEngine
-from holdfast.runtimes.threads import ThreadMailbox, ThreadRuntime, drive
+from holdfast._runtime.threads import ThreadMailbox, ThreadRuntime, drive
 
 gc.disable()  # gh-106883
 runtime, main = ThreadRuntime(MemoryEngine().blocking_link()), threading.main_thread()

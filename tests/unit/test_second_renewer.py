@@ -17,6 +17,9 @@ from scripted import Runtime
 
 import holdfast
 from holdfast import Misuse, Unsupported, aio
+from holdfast._renewer_process import __main__ as process
+from holdfast._renewer_process.shared_table import ROW_BYTES, ROWS, SharedTable, TableHeader, TableLease
+from holdfast._runtime.threads import drive
 from holdfast.contract import BlockingLink, Request
 from holdfast.core.claim_state import REFUTED, trusted_s
 from holdfast.core.locks import lease
@@ -25,9 +28,6 @@ from holdfast.engines.memory import MemoryEngine, MemoryLink
 from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually
 from holdfast.model import MAX_NAME_BYTES, NEVER_S, Claim, State, Turnstile
-from holdfast.renewer_process import __main__ as process
-from holdfast.renewer_process.shared_table import ROW_BYTES, ROWS, SharedTable, TableHeader, TableLease
-from holdfast.runtimes.threads import drive
 from holdfast.sync import Lease
 
 TTL_S = 10.0
@@ -367,7 +367,7 @@ def test_a_process_that_cannot_go_on_says_why(tmp_path: Any, caplog: pytest.LogC
 
 
 def test_the_process_loads_neither_api_nor_asyncio_of_itself() -> None:
-    code = "import sys, holdfast.renewer_process.__main__; print(*sys.modules)"
+    code = "import sys, holdfast._renewer_process.__main__; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert "holdfast.renewer_process.shared_table" in loaded
+    assert "holdfast._renewer_process.shared_table" in loaded
     assert not {"asyncio", "holdfast.sync", "holdfast.aio"} & set(loaded)

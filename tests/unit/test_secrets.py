@@ -18,7 +18,8 @@ from rich.pretty import pretty_repr
 
 import holdfast
 from holdfast import aio
-from holdfast.cli.store_options import NODE
+from holdfast._commands.cli.store_options import NODE
+from holdfast._util.secret_url import SecretUrl, without_passwords
 from holdfast.errors import HoldfastError, Misuse
 from holdfast.hooks.logs import log_events
 from holdfast.integrations import django
@@ -27,7 +28,6 @@ from holdfast.integrations.starlette import lifespan
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.storm.targets import existing_target
-from holdfast.secret_url import SecretUrl, without_passwords
 from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import Server, StoreMap
 

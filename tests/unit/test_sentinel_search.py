@@ -8,9 +8,9 @@ import pytest
 
 pytest.importorskip("redis")
 
-from holdfast.engines.common.operations import run
+from holdfast._transport.operations import run
+from holdfast._transport.redis.protocol import ErrorReply
 from holdfast.engines.redis.deployments import SentinelAddresses, deployment_at
-from holdfast.engines.redis.protocol import ErrorReply
 from holdfast.engines.redis.sentinel import ROLE_AND_PING, Answer, PrimarySearch, ServerQuery, first_reply
 from holdfast.errors import Unavailable
 

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from holdfast.cli import status, status_output
+from holdfast._commands.cli import status, status_output
+from holdfast._commands.status import overview
+from holdfast._commands.status.document import document, document_pieces
+from holdfast._commands.status.listing import LockTotals
+from holdfast._commands.status.overview import gather
+from holdfast._runtime.threads import drive
 from holdfast.core import engine_client
 from holdfast.engines import memory_state
-from holdfast.runtimes.threads import drive
-from holdfast.status import overview
-from holdfast.status.document import document, document_pieces
-from holdfast.status.listing import LockTotals
-from holdfast.status.overview import gather
 from holdfast.testing.threads import FakeClient
 
 COUNT = 50

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.clock import wall
+from holdfast._util.clock import wall
 from holdfast.store.client.operations import CachedOperations
 from holdfast.store.data.cache import ValueCache
 from holdfast.store.data.map import StoreMap

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 import holdfast
+from holdfast._commands.status.evict import evict, find_claims
+from holdfast._runtime.threads import drive
 from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, StaleToken
-from holdfast.runtimes.threads import drive
-from holdfast.status.evict import evict, find_claims
 from holdfast.store.data.map import Server, StoreMap
 from holdfast.store.maintenance import map_cell as books
 from holdfast.store.maintenance.map_cell import ChangeProgress, MapCell

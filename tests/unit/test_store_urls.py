@@ -6,8 +6,8 @@ import re
 
 import pytest
 
+from holdfast._transport.urls import StoreUrl
 from holdfast.engines import engine_for, read_url
-from holdfast.engines.common.urls import StoreUrl
 from holdfast.engines.document.stores.mongodb import MongoStore
 from holdfast.engines.document.stores.s3 import S3Store
 from holdfast.errors import Misuse

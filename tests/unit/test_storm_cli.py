@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from holdfast.cli.storm import command, delayed_interrupts
+from holdfast._commands.cli.storm import command, delayed_interrupts
 from holdfast.errors import Misuse, Unavailable, Unsupported
 from holdfast.lab.storm.plan import FAULTS
 from holdfast.lab.storm.workloads import WORKLOADS
@@ -96,7 +96,7 @@ def test_an_engine_elsewhere_is_asked_about_on_a_terminal(monkeypatch: pytest.Mo
         asked.append(text)
         raise Misuse("no")
 
-    monkeypatch.setattr("holdfast.cli.storm.at_a_terminal", lambda: True)
+    monkeypatch.setattr("holdfast._commands.cli.storm.at_a_terminal", lambda: True)
     monkeypatch.setattr("click.confirm", no)
     assert said("--engine", "etcd://far.example") == "no"
     assert asked == [

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from holdfast import HoldfastError
+from holdfast._commands.status.evict import FoundClaim, find_claims
 from holdfast.lab import history
 from holdfast.lab.checkers import CHECKERS
 from holdfast.lab.servers import aws, eventually
@@ -23,7 +24,6 @@ from holdfast.lab.storm.plan import StormPlan
 from holdfast.lab.storm.recorder import Recorder
 from holdfast.lab.storm.storm import judge
 from holdfast.lab.storm.targets import StormTarget
-from holdfast.status.evict import FoundClaim, find_claims
 from holdfast.sync import Client, connect
 
 LOCK = "lock:counter"

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import holdfast
+from holdfast._runtime.threads import drive
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
 from holdfast.lab.storm.observer import peek
 from holdfast.model import Claim, Turnstile
-from holdfast.runtimes.threads import drive
 
 LOCK = Turnstile("lock", "x", 1)
 

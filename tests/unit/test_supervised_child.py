@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
+from holdfast._commands.processes.child import Child, Limits
+from holdfast._commands.processes.signals import forking, handling
+from holdfast._commands.processes.supervisor import Supervisor
 from holdfast.lab.servers import eventually
-from holdfast.processes.child import Child, Limits
-from holdfast.processes.signals import forking, handling
-from holdfast.processes.supervisor import Supervisor
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="it needs POSIX signals")
 
@@ -68,7 +68,7 @@ def test_a_zombie_that_nobody_collects_holds_up_no_stop(supervisor: Supervisor) 
 
 CONTINUED_AT_THE_LAST_MOMENT = """
 import holdfast, os, signal
-from holdfast.processes.supervisor import SUPERVISOR
+from holdfast._commands.processes.supervisor import SUPERVISOR
 
 def continued_first(signum, raise_signal=signal.raise_signal):
     os.kill(os.getpid(), signal.SIGCONT)

@@ -8,19 +8,19 @@ import pytest
 from rich.console import Console
 from rich.table import Table
 
-from holdfast.choose import algorithms, lock_questions, locks, rings
-from holdfast.choose.lock_figures import shipped_lock_figures
-from holdfast.choose.lock_questions import LockAnswers
-from holdfast.choose.question import with_defaults
-from holdfast.choose.shipped import source
-from holdfast.cli import choose_lock, choose_ring
-from holdfast.cli.bench import results_table
-from holdfast.cli.status_output import StatusTables
-from holdfast.cli.tables import fitted
+from holdfast._commands.choose import algorithms, lock_questions, locks, rings
+from holdfast._commands.choose.lock_figures import shipped_lock_figures
+from holdfast._commands.choose.lock_questions import LockAnswers
+from holdfast._commands.choose.question import with_defaults
+from holdfast._commands.choose.shipped import source
+from holdfast._commands.cli import choose_lock, choose_ring
+from holdfast._commands.cli.bench import results_table
+from holdfast._commands.cli.status_output import StatusTables
+from holdfast._commands.cli.tables import fitted
+from holdfast._commands.status.overview import Failover, Overview
 from holdfast.core.changes import ChangeStep, FailoverChange
 from holdfast.lab.bench.waiting import WaitingRow
 from holdfast.model import ClaimView, Snapshot
-from holdfast.status.overview import Failover, Overview
 
 ROW = WaitingRow("Adaptive", 32, 12_345.0, 14_000.0, 0.001, 0.02, 12.3, 0.999, 1234.5, 0.123456, 0.999, 123.0)
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from holdfast._commands.jobs.reading import start_reading
+from holdfast._util.text_input import BLOCK_BYTES, decode_text, input_blocks, input_lines, read_small_file
 from holdfast.errors import Misuse
-from holdfast.jobs.reading import start_reading
-from holdfast.text_input import BLOCK_BYTES, decode_text, input_blocks, input_lines, read_small_file
 
 LINES = ["größe", "", "two words", "→🐙", "last"]
 ENCODED = {

@@ -15,7 +15,7 @@ from types import FrameType
 import pytest
 
 import holdfast
-from holdfast.thread_queue import SIGNALS_S, ThreadQueue
+from holdfast._util.thread_queue import SIGNALS_S, ThreadQueue
 
 SOURCE = Path(holdfast.__file__).parent
 

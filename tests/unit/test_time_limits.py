@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import holdfast
+from holdfast._util.interruptions import raise_interruption
 from holdfast.errors import Unavailable
-from holdfast.interruptions import raise_interruption
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="Windows has no SIGUSR1")
 

@@ -11,9 +11,9 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from holdfast.cli.main import SYNONYMS, VERBS, holdfast
-from holdfast.cli.parameters import CMD, DURATION, list_option
-from holdfast.cli.verbs import Verb, VerbGroup
+from holdfast._commands.cli.main import SYNONYMS, VERBS, holdfast
+from holdfast._commands.cli.parameters import CMD, DURATION, list_option
+from holdfast._commands.cli.verbs import Verb, VerbGroup
 
 
 @click.command("each", cls=Verb)
@@ -157,4 +157,4 @@ def test_each_synonym_leads_to_one_verb_and_is_none() -> None:
     assert not set(names) & VERBS.keys()
     assert SYNONYMS.keys() <= VERBS.keys()
     for verb in VERBS:
-        importlib.import_module(f"holdfast.cli.{verb}")
+        importlib.import_module(f"holdfast._commands.cli.{verb}")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import click
 
-from holdfast.cli.main import holdfast
+from holdfast._commands.cli.main import holdfast
 
 
 def escaped(text: str) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any
 
-from .. import foreign_locks
+from .._migration import foreign_locks
 from ..core.lease_holder import Acquisition
 from ..core.locks import both
 from ..core.locks import lease as leases

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from .._util.pickling import StaysInProcess
 from ..core import cell as cells
 from ..core.locks import lease as leases
 from ..core.locks.options import deadline
 from ..core.session import Session
 from ..model import CellSnapshot, Change
-from ..pickling import StaysInProcess
 from .lease import Lease
 from .lifetime import AsyncClientBase
 from .tasks import new_lock

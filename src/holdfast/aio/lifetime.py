@@ -12,7 +12,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .. import forks
+from .._runtime.asyncio_tasks import AsyncioRuntime, anyio_shield
+from .._util import forks
+from .._util.pickling import OneInProcess
 from ..contract import Capabilities, Engine
 from ..core.locks.options import check_patience
 from ..core.locks.sticky import StickyLeases
@@ -21,15 +23,13 @@ from ..core.session import Session
 from ..errors import Misuse
 from ..hooks import Hook
 from ..model import check_name
-from ..pickling import OneInProcess
-from ..runtimes.asyncio_tasks import AsyncioRuntime, anyio_shield
 from ..sync import open_sessions, termination
 from ..sync.lifetime import reduce_client, whoami
 from . import stranded
 from .tasks import runtime_of
 
 if TYPE_CHECKING:
-    from ..runtimes.trio_tasks import TrioRuntime
+    from .._runtime.trio_tasks import TrioRuntime
 
 
 class AsyncClientBase(OneInProcess):
@@ -99,7 +99,7 @@ class AsyncClientBase(OneInProcess):
                 runtime.new_link = self._engine.async_link
             on_stop = stranded.watch
         else:
-            from ..runtimes import trio_tasks
+            from .._runtime import trio_tasks
 
             runtime, on_stop = trio_tasks.TrioRuntime(self._engine.blocking_link()), stranded.lose_all
         session = Session(

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from types import TracebackType
 from typing import Any, Self
 
+from .._util.pickling import StaysInProcess
 from ..core import cell as cells
 from ..core.claim_state import ClaimState
 from ..core.partitions import assigner, membership
@@ -16,7 +17,6 @@ from ..core.partitions.membership import Participant
 from ..core.partitions.share import REVOKE_TIMEOUT_S
 from ..core.session import Session
 from ..model import NEVER_S, Turnstile
-from ..pickling import StaysInProcess
 from .lease import Lease
 from .lifetime import AsyncClientBase
 from .tasks import new_lock

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, NoReturn, Protocol, TypeVar, cast
 
+from .._runtime.interface import Runtime
 from ..core.locks.lease import LeaseBase
 from ..core.session import Session, lost_message
 from ..errors import LeaseLost, Misuse
-from ..runtime import Runtime
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -9,10 +9,10 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
-from .. import forks
+from .._runtime.interface import Mailbox
+from .._util import forks
 from ..hooks.event import LeaseLife
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
-from ..runtime import Mailbox
 
 REFUTED = -NEVER_S
 """The deadline that the second renewer reports for a lease which the engine did not confirm."""

@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
-from .. import forks, model
+from .. import model
+from .._runtime.interface import Mailbox, Runtime
+from .._util import forks
+from .._util.interruptions import raise_interruption
 from ..contract import Engine, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
-from ..interruptions import raise_interruption
 from ..model import NEVER_S, Signal, Turnstile
-from ..runtime import Mailbox, Runtime
 from .renewal.pacer import Pacer
 from .renewal.renewer import Renewer
 

@@ -16,8 +16,8 @@ import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from .._util.messages import get_logger
 from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, shown
-from ..messages import get_logger
 from ..model import NEVER_S, Signal, Turnstile
 from . import election
 from .claim_state import ClaimState

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from inspect import CO_COROUTINE
 from typing import Any
 
-from ..runtime import Runtime
+from .._runtime.interface import Runtime
 from . import statements
 from .lease_holder import Acquisition, LeaseHolder
 from .origins import Origin

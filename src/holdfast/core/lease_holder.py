@@ -8,7 +8,7 @@ from collections import Counter
 from contextlib import AbstractContextManager
 from typing import Any
 
-from ..messages import get_logger
+from .._util.messages import get_logger
 from ..model import NEVER_S, Signal
 from .claim_state import ClaimState
 from .origins import Origin

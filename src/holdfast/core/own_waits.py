@@ -8,7 +8,7 @@ from __future__ import annotations
 import weakref
 from typing import Any
 
-from ..messages import get_logger
+from .._util.messages import get_logger
 from ..model import NEVER_S, UNBOUNDED, Signal, Turnstile
 
 log = get_logger("holdfast.session")

@@ -8,13 +8,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from .. import forks
+from .._runtime.interface import Mailbox, Runtime
+from .._util import forks
+from .._util.messages import get_logger
 from ..contract import Engine
 from ..errors import HoldfastError, LeaseLost, OutcomeUnknown, Unavailable
 from ..hooks.event import Hook, LeaseLife
-from ..messages import get_logger
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
-from ..runtime import Mailbox, Runtime
 from .claim_state import ClaimState, confirms, trusted_s
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases

@@ -15,7 +15,7 @@ from opcode import opmap
 from types import CodeType, FrameType, MethodType
 from typing import Any
 
-from ..messages import get_logger
+from .._util.messages import get_logger
 
 log = get_logger("holdfast.session")
 

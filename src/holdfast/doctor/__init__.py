@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from types import ModuleType
 
+from .._util.numbers import percentile
 from ..contract import Engine
 from ..core.locks.options import DEFAULT_TTL_S
 from ..engines.common.facts import EngineFacts, read_facts
-from ..numbers import percentile
 from . import access, document, etcd, postgres, quorum, redis, sqlite, ttl, zookeeper
 from . import machine as machines
 from .findings import Finding, by_severity, note

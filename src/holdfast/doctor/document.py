@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
 from ..engines.document.timing import SKEW_S
-from ..numbers import duration
 from .findings import Finding, fine, note, of_nodes, risky, unsafe
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
-from ..numbers import duration
 
 Severity = Literal["unsafe", "risky", "unknown", "note", "fine"]
 

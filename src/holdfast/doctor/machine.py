@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ..numbers import duration, percentile
+from .._util.numbers import duration, percentile
 from .findings import Finding, fine, note, risky, unknown
 
 SLEEP_S = 0.001

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
-from ..numbers import duration
 from .findings import Finding, clocks, fine, note, number, of_nodes, risky, unknown, unsafe
 
 OLDEST = 12

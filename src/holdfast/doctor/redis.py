@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
-from ..numbers import duration
 from .findings import Finding, clocks, fine, note, number, of_nodes, risky, unknown, unreachable, unsafe
 from .redis_failover import failover_s as failover_s
 from .redis_failover import is_replica, replicas, sentinels, unread_replicas

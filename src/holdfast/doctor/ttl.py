@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from .._util.numbers import duration
 from ..core.claim_state import DRIFT_FLOOR_S, DRIFT_SHARE
 from ..core.renewal.registry import JITTER, RENEW_SHARE
-from ..numbers import duration
 from .findings import Finding, fine, note, risky
 
 TRIPS = 4

@@ -9,13 +9,13 @@ import importlib
 import os
 from typing import Any, cast
 
-from .. import exits
+from .._util import exits
+from .._util.messages import get_logger
+from .._util.secret_url import SecretUrl, hide_variables
+from .._util.text_input import decode_text
 from ..contract import Engine, Scope
 from ..errors import Misuse, Unsupported, shown
-from ..messages import get_logger
 from ..model import check_name
-from ..secret_url import SecretUrl, hide_variables
-from ..text_input import decode_text
 
 REDIS_SCHEMES = ("redis", "rediss", "valkey", "valkeys")
 REDIS_DEPLOYMENTS = ("", "+sentinel", "+cluster")

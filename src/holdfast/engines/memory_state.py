@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, TypeVar
 
-from ..clock import monotonic, wall
+from .._util.clock import monotonic, wall
 from ..contract import TOMBSTONE_S, Deliver
 from ..errors import Misuse
 from ..model import (

@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ..interruptions import raise_interruption
-from ..messages import get_logger
+from .._util.interruptions import raise_interruption
+from .._util.messages import get_logger
 from ..model import Claim, Turnstile
 
 log = get_logger("holdfast.hooks")

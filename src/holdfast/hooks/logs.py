@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from ..messages import get_logger, printable
+from .._util.messages import get_logger, printable
 from .event import Event
 
 log = get_logger("holdfast.lease")

@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from opentelemetry.metrics import CallbackOptions, MeterProvider, Observation, get_meter
 from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tracer
 
-from .. import __version__, forks
+from .. import __version__
+from .._util import forks
 from .event import ENDS, KINDS, Event
 from .series import BUCKETS_S, Key, Label, SeriesKeys
 

@@ -9,14 +9,14 @@ from contextvars import ContextVar
 from importlib import import_module
 from typing import Any, Literal, ParamSpec, TypeVar, get_args, overload
 
-from .. import exits
+from .._runtime.threads import drive
+from .._util import exits
+from .._util.interruptions import raise_interruption
+from .._util.messages import get_logger
 from ..core.locks.names import call_namer
 from ..core.locks.options import LockOptions
 from ..errors import AcquireTimeout, Misuse, OutcomeUnknown, Unavailable
-from ..interruptions import raise_interruption
-from ..messages import get_logger
 from ..model import Turnstile
-from ..runtimes.threads import drive
 from ..sync import Client, Lease
 
 # Celery has no type annotations

@@ -12,11 +12,11 @@ from datetime import UTC, datetime
 from importlib import import_module
 from typing import Any
 
-from ..clock import monotonic
+from .._util.clock import monotonic
+from .._util.messages import get_logger
+from .._util.secret_url import SecretUrl
 from ..core.hand_over import HandOverRequest
 from ..errors import AcquireTimeout, HoldfastError, LeaseLost, StaleToken
-from ..messages import get_logger
-from ..secret_url import SecretUrl
 from ..sync import Leadership, OpenCell, connect
 
 # Celery has no type annotations

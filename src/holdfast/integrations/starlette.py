@@ -28,8 +28,8 @@ from starlette.responses import JSONResponse
 from starlette.websockets import WebSocket
 
 from .. import aio
+from .._util.secret_url import SecretUrl, hide_variables
 from ..errors import AcquireTimeout, Misuse, Unavailable, Unsupported
-from ..secret_url import SecretUrl, hide_variables
 
 # Versions before 0.26 ignore the state that a lifespan function returns.
 if tuple(int(part) for part in starlette.__version__.split(".")[:2]) < (0, 26):

@@ -61,7 +61,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
-from ..clock import now
+from .._util.clock import now
 from ..errors import HoldfastError
 
 Event = dict[str, Any]

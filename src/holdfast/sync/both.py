@@ -7,14 +7,14 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any
 
-from .. import foreign_locks
+from .._migration import foreign_locks
+from .._runtime.threads import drive
 from ..core.lease_holder import Acquisition
 from ..core.locks import both
 from ..core.locks import lease as leases
 from ..core.locks.options import LockSpec
 from ..core.session import Session
 from ..errors import AcquireTimeout, Misuse
-from ..runtimes.threads import drive
 from .lease import Lease
 from .lock import Lock
 from .threads import sure_exit

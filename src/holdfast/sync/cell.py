@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from .._runtime.threads import drive
+from .._util.pickling import StaysInProcess
 from ..core import cell as cells
 from ..core.locks import lease as leases
 from ..core.locks.options import deadline
 from ..core.session import Session
 from ..model import CellSnapshot, Change
-from ..pickling import StaysInProcess
-from ..runtimes.threads import drive
 from .lease import Lease
 from .lifetime import ClientBase
 from .threads import new_lock

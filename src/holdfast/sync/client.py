@@ -7,6 +7,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
+from .._renewer_process import HANG_S, RenewerKind, helper_for
+from .._runtime.threads import drive
+from .._util.secret_url import hide_variables
 from ..contract import Scope
 from ..core import cell as cells
 from ..core import election as elections
@@ -20,9 +23,6 @@ from ..core.locks.options import CommonLockOptions, LockOptions, deadline
 from ..core.partitions import membership
 from ..engines import resolve, target_or_default
 from ..hooks import Hook
-from ..renewer_process import HANG_S, RenewerKind, helper_for
-from ..runtimes.threads import drive
-from ..secret_url import hide_variables
 from .cell import Cell
 from .election import Election
 from .group import Group

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from .._runtime.threads import drive
 from ..core import election as elections
 from ..core import hand_over
 from ..core.changes import FailoverChange
@@ -15,7 +16,6 @@ from ..core.hand_over import HandOverRequest
 from ..core.locks import lease as leases
 from ..core.locks.options import deadline, timeout_until
 from ..core.session import Session
-from ..runtimes.threads import drive
 from .lease import Lease
 from .lifetime import ClientBase
 from .threads import new_lock

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Self
 
+from .._runtime.threads import drive
 from ..core.groups import group as groups
 from ..core.groups import rejoining
 from ..core.groups.failure_detector import THRESHOLD
@@ -15,7 +16,6 @@ from ..core.groups.group import HealthBase
 from ..core.groups.rejoining import MemberLeaseBase
 from ..core.groups.roster import Member, MemberEvent
 from ..model import Turnstile
-from ..runtimes.threads import drive
 from .lease import Lease
 from .lifetime import ClientBase
 from .watch import follow

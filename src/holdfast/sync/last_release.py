@@ -14,16 +14,16 @@ from collections.abc import Callable, Iterator, Sequence
 from inspect import getattr_static
 from typing import Any
 
-from ..clock import monotonic
+from .._runtime.threads import ThreadRuntime
+from .._util.clock import monotonic
+from .._util.exits import ThreadCallback
+from .._util.thread_queue import is_background
 from ..contract import Engine, Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
 from ..core.renewal.releases import AT_ONCE
 from ..core.session import Session
 from ..errors import Misuse
-from ..exits import ThreadCallback
-from ..runtimes.threads import ThreadRuntime
-from ..thread_queue import is_background
 from . import open_sessions
 
 PATIENCE_S = 2.0

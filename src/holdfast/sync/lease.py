@@ -6,11 +6,11 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Self
 
+from .._runtime.threads import drive
 from ..core.locks import detaching
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
 from ..errors import LeaseLost
-from ..runtimes.threads import drive
 from .threads import LeaseBase, sure_exit
 
 

@@ -12,7 +12,8 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .. import descriptors, exits, forks, pickling
+from .._runtime.threads import ThreadRuntime, drive
+from .._util import descriptors, exits, forks, pickling
 from ..contract import Capabilities, Engine
 from ..core.lease_holder import LeaseHolder
 from ..core.locks.options import check_patience
@@ -22,7 +23,6 @@ from ..core.session import Session
 from ..errors import Misuse, Unsupported
 from ..hooks import Hook
 from ..model import check_name
-from ..runtimes.threads import ThreadRuntime, drive
 from . import last_release, open_sessions, termination
 
 

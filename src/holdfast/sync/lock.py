@@ -8,6 +8,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar
 
+from .._runtime.threads import drive
 from ..core.lease_holder import Acquisition
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
@@ -16,7 +17,6 @@ from ..core.locks.names import call_namer, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
 from ..core.session import Session
 from ..errors import AcquireTimeout, HoldfastError
-from ..runtimes.threads import drive
 from .lease import Lease, StickyLease
 from .lifetime import ClientBase
 from .threads import check_function, sure_exit

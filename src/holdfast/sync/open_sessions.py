@@ -11,13 +11,13 @@ import weakref
 from pathlib import Path
 from typing import Any
 
-from .. import exits, forks
-from ..clock import monotonic
+from .._util import exits, forks
+from .._util.clock import monotonic
+from .._util.messages import get_logger
+from .._util.thread_queue import is_background
 from ..core.renewal.log_lines import some_of
 from ..core.session import Session
 from ..hooks.event import Event
-from ..messages import get_logger
-from ..thread_queue import is_background
 
 log = get_logger("holdfast.process")
 

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from types import TracebackType
 from typing import Any, Self
 
+from .._runtime.threads import drive
+from .._util.pickling import StaysInProcess
 from ..core import cell as cells
 from ..core.claim_state import ClaimState
 from ..core.partitions import assigner, membership
@@ -17,8 +19,6 @@ from ..core.partitions.membership import Participant
 from ..core.partitions.share import REVOKE_TIMEOUT_S
 from ..core.session import Session
 from ..model import NEVER_S, Turnstile
-from ..pickling import StaysInProcess
-from ..runtimes.threads import drive
 from .lease import Lease
 from .lifetime import ClientBase
 from .threads import new_lock

@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
+from .._runtime.threads import drive
 from ..core import rate_limit
 from ..core.rate_limit import RateLimitRules
-from ..runtimes.threads import drive
 from .lifetime import ClientBase
 
 

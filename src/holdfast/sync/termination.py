@@ -19,7 +19,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from .. import exits, forks
+from .._util import exits, forks
 from ..contract import Capabilities
 from . import last_release
 

@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TypeVar
 
+from .._runtime.threads import drive
 from ..core.groups.watch import ChangeSource
 from ..core.locks.options import check_timeout
 from ..core.session import Session
 from ..model import NEVER_S
-from ..runtimes.threads import drive
 
 T = TypeVar("T")
 

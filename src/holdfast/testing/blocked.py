@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 
-from ..clock import monotonic
+from .._util.clock import monotonic
 
 LOOKS = 20
 """How many consecutive checks must find a thread asleep at the same instruction before it counts as blocked."""

@@ -7,7 +7,8 @@ from collections.abc import Coroutine, Sequence
 from typing import Any, TypeVar
 
 from .. import aio
-from ..clock import monotonic
+from .._runtime.asyncio_tasks import AsyncioRuntime, TaskMailbox
+from .._util.clock import monotonic
 from ..contract import Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
@@ -15,7 +16,6 @@ from ..core.session import Session
 from ..errors import Misuse
 from ..hooks import Hook
 from ..model import NEVER_S, Signal
-from ..runtimes.asyncio_tasks import AsyncioRuntime, TaskMailbox
 from ..sync import whoami
 from .engine import ScriptedEngine, make_losable, take_away
 

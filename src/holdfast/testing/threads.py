@@ -13,7 +13,8 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from .. import model, sync
-from ..clock import monotonic
+from .._runtime.threads import ThreadRuntime, drive
+from .._util.clock import monotonic
 from ..contract import Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
@@ -21,7 +22,6 @@ from ..core.session import Session
 from ..errors import Misuse
 from ..hooks import Hook
 from ..model import NEVER_S, Signal
-from ..runtimes.threads import ThreadRuntime, drive
 from .blocked import BlockedThreads
 from .engine import ScriptedEngine, make_losable, take_away
 

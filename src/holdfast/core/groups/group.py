@@ -12,12 +12,12 @@ from __future__ import annotations
 import functools
 from collections import deque
 
+from ..._runtime.interface import Mailbox
+from ..._util.messages import get_logger
+from ..._util.pickling import StaysInProcess
 from ...contract import Capabilities
 from ...errors import HoldfastError, Misuse, Unsupported
-from ...messages import get_logger
 from ...model import NEVER_S, UNBOUNDED, ClaimView, State, Turnstile, check_name
-from ...pickling import StaysInProcess
-from ...runtime import Mailbox
 from ..claim_state import ClaimState
 from ..locks.options import check_payload, deadline, ttl_of
 from ..session import Session

@@ -6,8 +6,8 @@ from __future__ import annotations
 
 import contextlib
 
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost
-from ...messages import get_logger
 from ..claim_state import ClaimObserver, ClaimState
 from ..locks import lease
 from ..locks.lease import LeaseBase, hand_out

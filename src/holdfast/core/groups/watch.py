@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Generic, Protocol, TypeVar
 
 from ... import model
+from ..._runtime.interface import Runtime
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable, Unsupported
-from ...messages import get_logger
 from ...model import NEVER_S, Signal, Turnstile
-from ...runtime import Runtime
 from ..session import Session
 
 T_co = TypeVar("T_co", covariant=True)

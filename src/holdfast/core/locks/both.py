@@ -7,8 +7,8 @@ import inspect
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse
-from ...messages import get_logger
 from ...model import NEVER_S
 from ..claim_state import ClaimState
 from ..session import CLEANUP_S, Session

@@ -17,9 +17,9 @@ from collections.abc import Callable
 from operator import attrgetter
 
 from ... import model
+from ..._runtime.interface import Mailbox
 from ...hooks.event import LeaseLife
 from ...model import NEVER_S, Signal, Turnstile
-from ...runtime import Mailbox
 from ..claim_state import ClaimObserver, ClaimState
 from ..session import Session
 from .options import LockSpec

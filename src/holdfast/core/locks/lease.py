@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal, NoReturn, TypeVar
 
+from ..._util.exits import ThreadCallback
+from ..._util.pickling import OneInProcess
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
-from ...exits import ThreadCallback
 from ...model import NEVER_S, State
-from ...pickling import OneInProcess
 from ..claim_state import ClaimState
 from ..session import Session, lost_message
 from .options import LockSpec, check_timeout, deadline

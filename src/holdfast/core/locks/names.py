@@ -12,8 +12,8 @@ import string
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from ..._util.messages import get_logger
 from ...errors import Misuse
-from ...messages import get_logger
 
 log = get_logger("holdfast.lock")
 

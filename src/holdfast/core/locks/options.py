@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Literal, TypedDict
 
+from ..._runtime.interface import Runtime
 from ...contract import Capabilities
 from ...errors import Misuse, Unsupported, shown
 from ...model import NEVER_S, UNBOUNDED, Turnstile, check_name
-from ...runtime import Runtime
 from .waiting import Queue, Strategy
 
 QUEUE = Queue()

@@ -16,7 +16,7 @@ import contextlib
 import functools
 import weakref
 
-from ... import forks
+from ..._util import forks
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
 from ...model import NEVER_S, Claim, State
 from ..claim_state import ClaimState

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from ..._runtime.interface import Mailbox
+from ..._util.messages import get_logger
 from ...errors import LeaseLost
-from ...messages import get_logger
 from ...model import NEVER_S, Turnstile
-from ...runtime import Mailbox
 from .. import cell as cells
 from ..changes import ChangeStep, FailoverChange
 from ..claim_state import ClaimState

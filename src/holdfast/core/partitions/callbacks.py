@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 from ... import model
+from ..._runtime.interface import Runtime
+from ..._util.messages import get_logger
 from ...errors import Misuse
-from ...messages import get_logger
 from ...model import NEVER_S, Signal
-from ...runtime import Runtime
 from ..claim_state import ClaimState
 from ..locks.lease import LeaseBase
 

@@ -11,11 +11,11 @@ import functools
 import json
 from typing import NamedTuple
 
+from ..._runtime.interface import Mailbox
+from ..._util.messages import get_logger
 from ...contract import Capabilities
 from ...errors import HoldfastError, Misuse, Unsupported, shown
-from ...messages import get_logger
 from ...model import ClaimView, Snapshot, Turnstile, check_name
-from ...runtime import Mailbox
 from ..claim_state import ClaimState
 from ..groups.group import join
 from ..locks.lease import try_acquire

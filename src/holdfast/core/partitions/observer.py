@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from ..._runtime.interface import Mailbox
 from ...model import NEVER_S, Snapshot, Turnstile
-from ...runtime import Mailbox
 from ..groups.watch import check_in_s
 from ..session import Session
 from . import intervals, stored_shares

@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from ... import model
+from ..._runtime.interface import Mailbox
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, shown
-from ...messages import get_logger
 from ...model import NEVER_S, Signal, State, Turnstile
-from ...runtime import Mailbox
 from ..claim_state import ClaimState
 from ..locks.lease import LeaseBase
 from ..session import Session

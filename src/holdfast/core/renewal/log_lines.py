@@ -6,7 +6,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from ...messages import get_logger
+from ..._util.messages import get_logger
 
 log = get_logger("holdfast.renewer")
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from ... import model
+from ..._runtime.interface import Mailbox, Runtime
 from ...model import NEVER_S, Signal
-from ...runtime import Mailbox, Runtime
 
 T = TypeVar("T")
 

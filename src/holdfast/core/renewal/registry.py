@@ -7,9 +7,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable
 
 from ... import model
+from ..._runtime.interface import Runtime
 from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal, State
-from ...runtime import Runtime
 from ..claim_state import ClaimState, confirms
 from .helper import RenewalHelper
 from .log_lines import ClaimWarnings

@@ -9,9 +9,9 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from ..._runtime.interface import Runtime
+from ..._util.messages import get_logger
 from ...contract import Engine
-from ...messages import get_logger
-from ...runtime import Runtime
 from ..claim_state import ClaimState
 
 log = get_logger("holdfast.renewer")

@@ -9,10 +9,10 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any
 
 from ... import model
+from ..._runtime.interface import Runtime
+from ..._util.messages import get_logger
 from ...contract import Engine
-from ...messages import get_logger
 from ...model import NEVER_S, Signal, State
-from ...runtime import Runtime
 from ..claim_state import REFUTED, ClaimState, trusted_s
 from .due import DueRenewals
 from .helper import RenewalHelper

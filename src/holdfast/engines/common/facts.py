@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ...clock import monotonic, wall
+from ..._util.clock import monotonic, wall
 from ...contract import Engine
 from ...errors import HoldfastError, Unavailable
 

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import TypeVar
 
-from ...thread_queue import ThreadQueue
+from ..._util.thread_queue import ThreadQueue
 
 T = TypeVar("T")
 

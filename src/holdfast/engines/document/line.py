@@ -12,11 +12,11 @@ import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
+from ..._util.thread_queue import ThreadQueue
 from ...errors import HoldfastError
-from ...messages import get_logger
 from ...model import Turnstile
-from ...thread_queue import ThreadQueue
 from .news import GROWTH, WAITING_S
 from .store import AdvisoryLocks
 

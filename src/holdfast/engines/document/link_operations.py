@@ -9,9 +9,9 @@ import contextlib
 from collections.abc import Callable
 from typing import TypeVar
 
+from ..._util.messages import get_logger
 from ...contract import Deliver, Request
 from ...errors import HoldfastError, Misuse
-from ...messages import get_logger
 from ...model import NEVER_S, Turnstile
 from . import bells
 from .client import DocumentClient

@@ -13,14 +13,14 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
-from ... import clock
-from ...chance import chance
+from ..._transport.operations import run, run_async
+from ..._util import clock
+from ..._util.chance import chance
+from ..._util.messages import get_logger
+from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
-from ...messages import get_logger
 from ...model import NEVER_S, Turnstile
-from ...thread_queue import ThreadQueue
-from ..common.operations import run, run_async
 from ..common.own_thread import in_own_thread
 from .documents import Environment
 from .following import Following

@@ -10,10 +10,10 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
-from ...clock import monotonic
+from ..._transport.connection_pool import ConnectionPool, NoFreeConnection
+from ..._util.clock import monotonic
+from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
-from ...secret_url import hide_variables
-from ..common.connection_pool import ConnectionPool, NoFreeConnection
 from .connection import EtcdConnection, SharedEtcdConnection, connect
 from .members import ClusterMembers, MemberAttempts
 from .requests import EtcdRequest

@@ -10,10 +10,10 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from ...chance import chance
-from ...clock import monotonic
+from ..._util.chance import chance
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...errors import HoldfastError
-from ...messages import get_logger
 from ...model import State
 from .calls import AsyncEtcdCalls
 from .queue import ClaimQueue, QueuedClaim, queue_of

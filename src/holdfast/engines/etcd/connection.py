@@ -9,8 +9,8 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
-from ... import descriptors
-from ...clock import monotonic
+from ..._util import descriptors
+from ..._util.clock import monotonic
 from .errors import reply_of
 from .grpc_call import Http2Call
 from .http2 import Http2Connection, NotHttp2

@@ -13,9 +13,9 @@ import re
 from functools import partial
 from typing import Any
 
-from ...clock import monotonic, wall
+from ..._util.clock import monotonic, wall
+from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse
-from ...secret_url import hide_variables
 from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, ask_each, measure, one_line, unwrap
 from .connection import EtcdConnection
 from .engine import EtcdEngine

@@ -9,11 +9,11 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from ...clock import monotonic
+from ..._transport.operations import ParallelOperations, in_batches, run, run_async
+from ..._util.clock import monotonic
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import Misuse, Unavailable
 from ...model import Turnstile
-from ..common.operations import ParallelOperations, in_batches, run, run_async
 from ..common.own_thread import in_own_thread
 from .calls import AsyncEtcdCalls, EtcdCalls
 from .cells import CellOperations

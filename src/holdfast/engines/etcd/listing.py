@@ -6,7 +6,7 @@ import base64
 from collections.abc import Sequence
 from urllib.parse import unquote
 
-from ...clock import wall
+from ..._util.clock import wall
 from ...core import turnstile as rule
 from ...model import ClaimView, Listed, Page, Snapshot, Turnstile, is_named
 from .queue import QueuedClaim, parse_key, queue_of

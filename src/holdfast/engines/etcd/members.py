@@ -6,9 +6,9 @@ import ssl
 from collections.abc import Callable
 from typing import Any
 
+from ..._transport.tls import reason
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, Unavailable, Unsupported
-from ...messages import get_logger
-from ..common.tls import reason
 from .errors import LoginExpired, MemberRefused, MemberUnsure, PermissionDenied, too_old
 from .replies import checked
 from .requests import VERSION, EtcdRequest, authenticate

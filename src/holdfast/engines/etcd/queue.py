@@ -25,7 +25,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from ...chance import chance
+from ..._util.chance import chance
 from ...contract import LAYOUT
 from ...core import turnstile as rule
 from ...errors import other_layout

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 from ...contract import TOMBSTONE_S
 from ...errors import HoldfastError, Unavailable
 from ...model import ClaimStatus, Turnstile

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import unquote
 
+from ..._transport.urls import is_host, is_port, parse_options
 from ...errors import Misuse, shown
-from ..common.urls import is_host, is_port, parse_options
 
 OPTIONS = ("ca", "cert", "key", "key_password", "verify")
 PORT = 2379

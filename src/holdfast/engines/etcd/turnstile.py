@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
-from ...clock import wall
+from ..._util.clock import wall
 from ...core import turnstile as rule
 from ...errors import Misuse, Unavailable
 from ...model import Claim, ClaimStatus, State, Turnstile

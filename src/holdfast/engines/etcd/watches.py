@@ -12,10 +12,10 @@ import itertools
 from collections.abc import Callable
 from typing import Any
 
-from ...chance import chance
-from ...clock import monotonic
+from ..._util.chance import chance
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, Unavailable
-from ...messages import get_logger
 from .calls import AsyncEtcdCalls
 from .connection import SharedEtcdConnection
 from .grpc_call import Http2Call

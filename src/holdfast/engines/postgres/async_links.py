@@ -7,11 +7,11 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from ..._runtime.threads import refuse_subinterpreter
+from ..._transport.operations import run_async
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
-from ...runtimes.threads import refuse_subinterpreter
-from ..common.operations import run_async
 from .cleanup import TIMEOUT_S, RowCleanup
 from .connection import Call, abandon
 from .links import connect_for_calls

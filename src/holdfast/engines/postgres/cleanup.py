@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...messages import get_logger
+from ..._util.messages import get_logger
 from .connection import ERROR, Call
 from .schema import INT8, Statement, rows_of
 from .system import System

@@ -8,9 +8,9 @@ from typing import Any
 import psycopg
 from psycopg import pq
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
+from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable
-from ...secret_url import hide_variables
 from . import errors
 from .target import Postgres
 

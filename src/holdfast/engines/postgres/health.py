@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 from ...errors import HoldfastError, Misuse
 from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, clock_offset, measure, unwrap
 from .connection import ERROR, PostgresConnection

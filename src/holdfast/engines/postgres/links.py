@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from ..._transport.operations import run
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...model import Turnstile
-from ..common.operations import run
 from .cleanup import TIMEOUT_S, RowCleanup
 from .connection import Call, PostgresConnection, abandon
 from .replies import ATTEMPTS, PostgresReplies

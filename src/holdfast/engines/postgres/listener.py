@@ -8,9 +8,9 @@ from typing import Any
 import psycopg
 
 from ... import model
+from ..._util.messages import get_logger
 from ...contract import Deliver
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
-from ...messages import get_logger
 from ...model import Signal
 from .connection import PostgresConnection, abandon
 from .system import System

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
+from ..._util.messages import get_logger
 from ...errors import OutcomeUnknown, Unavailable
-from ...messages import get_logger
 from .connection import Call, PostgresConnection
 
 log = get_logger("holdfast.postgres")

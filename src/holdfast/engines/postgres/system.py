@@ -12,9 +12,9 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ... import clock, descriptors
-from ...chance import chance
-from ...thread_queue import ThreadQueue
+from ..._util import clock, descriptors
+from ..._util.chance import chance
+from ..._util.thread_queue import ThreadQueue
 from ..common import own_thread
 from . import connecting
 from .target import Postgres

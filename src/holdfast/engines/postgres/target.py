@@ -17,8 +17,8 @@ from urllib.parse import unquote
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from ..._transport.urls import is_port, parse_options
 from ...errors import Misuse, Unsupported, shown
-from ..common.urls import is_port, parse_options
 
 SCHEMA = "holdfast"
 OPTIONS = ("schema", "listen_url", "ends_with_connection")

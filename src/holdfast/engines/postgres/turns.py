@@ -11,9 +11,9 @@ import contextlib
 from typing import Any
 
 from ... import model
+from ..._transport.connection_pool import IDLE_S, ConnectionPool
 from ...contract import Deliver
 from ...model import Signal
-from ..common.connection_pool import IDLE_S, ConnectionPool
 from .connection import ERROR, Call, PostgresConnection, TurnLock
 from .schema import AWAIT_TURN, ENTER_IN_TURN, PASS_ON, UNLOCK
 from .system import System

@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from ..._transport.operations import run_async
+from ..._transport.redis.nodes.async_connections import AsyncNodeConnection
 from ...contract import Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown
-from ..common.operations import run_async
-from ..redis.nodes.async_connections import AsyncNodeConnection
 from .nodes import STILL_RUNNING, QuorumNodes, RoundReplies
 from .rounds import Operation, QuorumRound
 

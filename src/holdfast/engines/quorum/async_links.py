@@ -7,11 +7,11 @@ import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
+from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
+from ..._transport.redis.target import RedisTarget
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import Misuse, Unsupported
 from ...model import Turnstile
-from ..redis.nodes.async_connections import AsyncNodeConnections
-from ..redis.target import RedisTarget
 from .async_calls import AsyncQuorumCalls
 from .nodes import QuorumNodes
 from .signals import AsyncQuorumSubscribers

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from ..._transport.redis.protocol import ScriptCall, bulk
+from ..._transport.redis.script import Script
 from ...errors import HoldfastError, Unavailable, Unsupported
 from ...model import Fence
-from ..redis.protocol import ScriptCall, bulk
-from ..redis.scripts import Script
 from . import cell_scripts as scripts
 from .rounds import (
     Operation,

@@ -14,7 +14,7 @@ until it gets a copy of the newest content.
 
 from __future__ import annotations
 
-from ..redis.scripts import Script
+from ..._transport.redis.script import Script
 from .scripts import LAYOUT_LINE, NODE
 
 _CELL = r"""

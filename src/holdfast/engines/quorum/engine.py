@@ -20,10 +20,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar
 
+from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
 from ...errors import Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, State, Turnstile
-from ..redis.protocol import CHANNELS, ScriptCall, bulk
 from . import cell_openings, cell_reads, cells, listing, protocol, scripts
 from .async_links import AsyncQuorumLink
 from .cell_copies import QuorumCell

@@ -5,11 +5,11 @@ from __future__ import annotations
 import dataclasses
 from functools import partial
 
+from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, pack
+from ..._transport.redis.target import RedisTarget
 from ..common.facts import EngineFacts, NodeFacts, ask_each, unwrap
-from ..redis.connections import RedisConnection
 from ..redis.health import CHANNEL, access_to, needed_commands, read_connected
-from ..redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, pack
-from ..redis.target import RedisTarget
 from . import scripts
 from .engine import QuorumEngine
 from .nodes import NODE_KEYS

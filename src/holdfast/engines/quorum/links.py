@@ -7,15 +7,15 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from ...clock import monotonic
+from ..._transport.connection_pool import ConnectionPool
+from ..._transport.operations import run
+from ..._transport.redis.nodes.connections import NodeConnections
+from ..._transport.redis.nodes.group import PROGRESS
+from ..._transport.redis.target import RedisTarget
+from ..._util.clock import monotonic
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unsupported
 from ...model import Turnstile
-from ..common.connection_pool import ConnectionPool
-from ..common.operations import run
-from ..redis.nodes.connections import NodeConnections
-from ..redis.nodes.group import PROGRESS
-from ..redis.target import RedisTarget
 from .nodes import STILL_RUNNING, QuorumNodes, RoundReplies
 from .rounds import Operation, QuorumRound
 from .signals import QuorumSubscribers

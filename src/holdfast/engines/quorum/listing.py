@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from ..._transport.redis.protocol import ScriptCall, bulk
 from ...model import ClaimView, Listed, Page, Snapshot, Turnstile, is_named
 from ..common.paging import names_after
-from ..redis.protocol import ScriptCall, bulk
 from . import scripts
 from .nodes import NODE_KEYS, QuorumNodes, node_call
 from .rounds import (

@@ -6,16 +6,16 @@ import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, TypeVar, cast
 
-from ...chance import chance
-from ...clock import monotonic
+from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
+from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, reply_or_error
+from ..._transport.redis.script import Script
+from ..._transport.redis.target import RedisTarget, target_at
+from ..._util.chance import chance
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
-from ...messages import get_logger
 from ...model import NEVER_S, CellReply
-from ..redis.nodes.group import NodeGroup, ServerIdentity
-from ..redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, reply_or_error
-from ..redis.scripts import Script
-from ..redis.target import RedisTarget, target_at
 from . import readmission, scripts
 from .rounds import SITTING_OUT, Operation, QuorumRound, count_answers, majority, run_on_majority
 

@@ -31,8 +31,8 @@ scripts then reply ``Q`` and do nothing, until the server is readmitted to the q
 
 from __future__ import annotations
 
+from ..._transport.redis.script import Script
 from ...contract import LAYOUT
-from ..redis.scripts import Script
 
 LAYOUT_LINE = f"local LAYOUT = '{LAYOUT}'"
 

@@ -12,13 +12,13 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 from ... import model
+from ..._transport.redis.nodes.async_subscribers import AsyncNodeSubscribers
+from ..._transport.redis.nodes.subscribers import NodeSubscribers, NodeSubscription
+from ..._transport.redis.protocol import CHANNELS, pack, parse_signals, reply_or_error
+from ..._transport.redis.target import RedisTarget
 from ...contract import Deliver
 from ...errors import Misuse, Unavailable
 from ...model import Signal
-from ..redis.nodes.async_subscribers import AsyncNodeSubscribers
-from ..redis.nodes.subscribers import NodeSubscribers, NodeSubscription
-from ..redis.protocol import CHANNELS, pack, parse_signals, reply_or_error
-from ..redis.target import RedisTarget
 from .rounds import majority
 
 MOST_COUNTED = 4096

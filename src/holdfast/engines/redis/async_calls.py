@@ -5,11 +5,18 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
+from ..._transport.operations import ParallelOperations, as_operation, run_async
+from ..._transport.redis.protocol import (
+    MAX_RESENDS,
+    following,
+    is_unknown_script,
+    pack_body,
+    pack_with_sources,
+    to_resend,
+)
 from ...contract import Request
 from ...errors import HoldfastError
-from ..common.operations import ParallelOperations, as_operation, run_async
 from .links import RedisLinkBase
-from .protocol import MAX_RESENDS, following, is_unknown_script, pack_body, pack_with_sources, to_resend
 
 T = TypeVar("T")
 

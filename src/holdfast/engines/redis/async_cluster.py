@@ -7,13 +7,13 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from ..._transport.operations import run_async
+from ..._transport.redis.connections import SharedRedisConnection, open_connection
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Signal, Turnstile
-from ..common.operations import run_async
 from .async_links import AsyncRedisLink
 from .async_signals import AsyncRedisSubscriber
-from .connections import SharedRedisConnection, open_connection
 from .deployments import Address, ClusterAddresses
 from .signals import Deduplicator
 from .slots import NodeBatch, SlotMap, load_slots, route, slot_of_channel

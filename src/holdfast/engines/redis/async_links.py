@@ -7,17 +7,15 @@ import secrets
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ...clock import monotonic
+from ..._transport.redis.connections import SharedRedisConnection, open_connection
+from ..._transport.redis.protocol import WaitCommand
+from ..._transport.redis.target import RedisTarget
+from ..._util.clock import monotonic
 from ...contract import LISTEN_S, Deliver
 from ...errors import Misuse, Unavailable
 from ...model import Turnstile
 from .async_calls import AsyncRedisCalls
 from .async_signals import AsyncRedisSubscriber
-from .connections import SharedRedisConnection, open_connection
-from .protocol import (
-    WaitCommand,
-)
-from .target import RedisTarget
 
 
 class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ...chance import chance
+from ..._transport.redis.connections import SharedRedisConnection
+from ..._transport.redis.protocol import ErrorReply, pack, parse_signals
+from ..._util.chance import chance
+from ..._util.messages import get_logger
 from ...contract import Deliver
 from ...errors import HoldfastError, Unavailable
-from ...messages import get_logger
-from .connections import SharedRedisConnection
-from .protocol import ErrorReply, pack, parse_signals
 from .signals import CONNECT_S, PING_S, prefix_after_trial, reply_or_moved, trial_publish
 
 log = get_logger("holdfast.redis")

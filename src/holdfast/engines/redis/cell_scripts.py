@@ -6,7 +6,8 @@ large, so a script fetches it only in order to return it.
 
 from __future__ import annotations
 
-from .scripts import LAYOUT_LINE, Script
+from ..._transport.redis.script import Script
+from .scripts import LAYOUT_LINE
 
 _CELL = r"""
 local call = redis.call

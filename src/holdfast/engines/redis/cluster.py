@@ -16,14 +16,14 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from ...clock import monotonic
+from ..._transport.operations import run
+from ..._transport.redis.connections import RedisConnection
+from ..._util.clock import monotonic
+from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Signal, Turnstile
-from ...thread_queue import ThreadQueue
-from ..common.operations import run
 from ..common.own_thread import in_own_thread
-from .connections import RedisConnection
 from .deployments import Address, ClusterAddresses
 from .links import RedisLink
 from .signals import Deduplicator, RedisSubscriber

@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlencode
 
+from ..._transport.redis.target import RedisTarget, database_of, target_at, target_of
+from ..._transport.urls import is_host, is_port, parse_options
 from ...errors import Misuse, Unsupported
-from ..common.urls import is_host, is_port, parse_options
-from .target import RedisTarget, database_of, target_at, target_of
 
 Address = tuple[str, int]
 

@@ -12,7 +12,9 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import Any, TypeVar
 
-from ... import clock
+from ..._transport.operations import as_operation
+from ..._transport.redis.protocol import CHANNELS, ScriptCall, WaitCommand, bulk, pack
+from ..._util import clock
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
 from ...errors import Misuse, OutcomeUnknown
 from ...model import (
@@ -28,7 +30,6 @@ from ...model import (
     State,
     Turnstile,
 )
-from ..common.operations import as_operation
 from . import cell_scripts, scripts
 from .async_cluster import AsyncClusterLink
 from .async_links import AsyncRedisLink
@@ -39,7 +40,6 @@ from .links import RedisLink
 from .listing import TurnstileListing
 from .locks import MET_OLDER, LockRequests, is_exclusive, is_older_expected, with_argument
 from .one_endpoint import adapt_keys
-from .protocol import CHANNELS, ScriptCall, WaitCommand, bulk, pack
 from .replies import (
     ignore,
     parse_bool,

@@ -11,6 +11,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from ..._transport.operations import run
+from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, pack, reply_or_error
+from ..._transport.redis.target import RedisTarget
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
 from ..common.facts import (
@@ -24,14 +28,10 @@ from ..common.facts import (
     one_line,
     unwrap,
 )
-from ..common.operations import run
-from .connections import RedisConnection
 from .deployments import Address, ClusterAddresses, SentinelAddresses
 from .engine import RedisEngine
-from .protocol import CHANNELS, ErrorReply, ScriptCall, pack, reply_or_error
 from .sentinel import PrimarySearch, connect_to_primary, without_login
 from .slots import NodeBatch, SlotMap, load_slots, slot_of
-from .target import RedisTarget
 
 INFO = (
     "redis_version", "valkey_version", "redis_mode", "run_id", "role", "uptime_in_seconds", "hz", "loading",

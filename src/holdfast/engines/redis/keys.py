@@ -12,7 +12,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
-from .protocol import CHANNELS, bulk
+from ..._transport.redis.protocol import CHANNELS, bulk
 from .slots import slot_of_channel, tag_in
 
 _TWO = bulk("2")

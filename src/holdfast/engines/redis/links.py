@@ -9,16 +9,11 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from ...clock import monotonic
-from ...contract import LISTEN_S, Deliver, Request
-from ...errors import HoldfastError, Misuse, Unavailable
-from ...model import Turnstile
-from ..common import connection_pool
-from ..common.connection_pool import ConnectionPool
-from ..common.operations import ParallelOperations, as_operation, run
-from ..common.own_thread import in_own_thread
-from .connections import RedisConnection
-from .protocol import (
+from ..._transport import connection_pool
+from ..._transport.connection_pool import ConnectionPool
+from ..._transport.operations import ParallelOperations, as_operation, run
+from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.protocol import (
     CHANNELS,
     MAX_RESENDS,
     MAYBE_REPLACED,
@@ -31,8 +26,13 @@ from .protocol import (
     pack_with_sources,
     to_resend,
 )
+from ..._transport.redis.target import RedisTarget
+from ..._util.clock import monotonic
+from ...contract import LISTEN_S, Deliver, Request
+from ...errors import HoldfastError, Misuse, Unavailable
+from ...model import Turnstile
+from ..common.own_thread import in_own_thread
 from .signals import RedisSubscriber
-from .target import RedisTarget
 
 T = TypeVar("T")
 

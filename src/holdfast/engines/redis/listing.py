@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Generator, Sequence
 from typing import Any, TypeVar
 
+from ..._transport.redis.protocol import ScriptCall, bulk, pack
 from ...contract import Request
 from ...model import Listed, Page, Turnstile, is_named
 from . import scripts
@@ -13,7 +14,6 @@ from .deployments import Address
 from .keys import RedisKeys, unquote
 from .lock_scripts import COUNT_IN_LOCKS
 from .one_endpoint import adapt_keys
-from .protocol import ScriptCall, bulk, pack
 from .replies import check_layout, same
 from .slots import PRIMARIES, NodeCommand
 

@@ -56,8 +56,9 @@ tells the client to retry in that format.
 
 from __future__ import annotations
 
+from ..._transport.redis.script import Script
 from ...contract import LAYOUT, TOMBSTONE_S
-from .scripts import TOKENS, Script
+from .scripts import TOKENS
 
 LOCK_LAYOUT = f"{LAYOUT}.1"
 

@@ -14,14 +14,14 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ..._transport.redis.protocol import CHANNELS, FieldRemoval, ScriptCall, bulk
+from ..._transport.redis.script import Script
 from ...contract import Request
 from ...errors import Misuse, Unavailable, shown
 from ...model import Claim, ClaimStatus, Snapshot, State, Turnstile
 from . import lock_scripts
 from .keys import RedisKeys, RedisLockKeys
-from .protocol import CHANNELS, FieldRemoval, ScriptCall, bulk
 from .replies import STORED_IN_NEWER_FORMAT, parse_bool, parse_entered, parse_renewed, parse_snapshot
-from .scripts import Script
 
 _YES, _NO = bulk("1"), bulk("0")
 

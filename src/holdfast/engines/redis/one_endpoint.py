@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, TypeVar
 
+from ..._transport.redis.protocol import CrossSlot, pack
 from ...contract import Request
 from .keys import RedisKeys
-from .protocol import CrossSlot, pack
 from .replies import same
 from .slots import SLOTS
 

@@ -39,23 +39,8 @@ and `RENEW` must work even then, so they start with a write that needs no memory
 
 from __future__ import annotations
 
-import hashlib
-
+from ..._transport.redis.script import Script
 from ...contract import LAYOUT, UNRENEWED_SHARE
-
-
-class Script:
-    """A Lua script. ``by_sha`` and ``by_text`` are its encoded EVALSHA and EVAL, without keys and arguments."""
-
-    def __init__(self, *parts: str) -> None:
-        lines = "\n".join(part.strip() for part in parts).split("\n")
-        # Remove Lua comments, because sending them would only cost time.
-        source = "\n".join(line for line in lines if line.lstrip()[:2] != "--").encode()
-        sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
-        self.by_sha = b"$7\r\nEVALSHA\r\n$40\r\n%b\r\n" % sha
-        self.by_text = b"$4\r\nEVAL\r\n$%d\r\n%b\r\n" % (len(source), source)
-        self.source = source
-
 
 LAYOUT_LINE = f"local LAYOUT = '{LAYOUT}'"
 _CONSTANTS = f"{LAYOUT_LINE}\nlocal UNRENEWED_SHARE = {UNRENEWED_SHARE}"

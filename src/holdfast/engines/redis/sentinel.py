@@ -15,18 +15,18 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple, TypeVar
 
-from ...clock import monotonic
+from ..._transport.connection_pool import IDLE_S, ConnectionPool
+from ..._transport.operations import run, run_async
+from ..._transport.redis.connections import RedisConnection, SharedRedisConnection, open_connection
+from ..._transport.redis.protocol import ErrorReply, pack, reply_or_error
+from ..._transport.redis.target import RedisTarget
+from ..._util.clock import monotonic
 from ...contract import Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
-from ..common.connection_pool import IDLE_S, ConnectionPool
-from ..common.operations import run, run_async
 from .async_links import AsyncRedisLink
-from .connections import RedisConnection, SharedRedisConnection, open_connection
 from .deployments import SentinelAddresses
 from .links import MAX_CONNECTIONS, RedisLink
-from .protocol import ErrorReply, pack, reply_or_error
-from .target import RedisTarget
 
 T = TypeVar("T")
 

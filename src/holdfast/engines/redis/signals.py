@@ -12,14 +12,14 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from ...chance import chance
-from ...clock import monotonic
+from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.protocol import ErrorReply, ReplyParser, pack, parse_signals, reply_or_error
+from ..._util.chance import chance
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...contract import Deliver
 from ...errors import HoldfastError, Unavailable
-from ...messages import get_logger
 from ...model import CHANGED, CHECK, Signal
-from .connections import RedisConnection
-from .protocol import ErrorReply, ReplyParser, pack, parse_signals, reply_or_error
 
 log = get_logger("holdfast.redis")
 

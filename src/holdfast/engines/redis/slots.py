@@ -11,10 +11,18 @@ from binascii import crc_hqx
 from collections.abc import Generator, Sequence
 from typing import Any, NamedTuple
 
-from ...chance import chance
+from ..._transport.redis.protocol import (
+    MAYBE_REPLACED,
+    ErrorReply,
+    ScriptCall,
+    WaitCommand,
+    following,
+    pack,
+    reply_or_error,
+)
+from ..._util.chance import chance
 from ...errors import HoldfastError, Misuse, Unavailable
 from .deployments import Address, ClusterAddresses
-from .protocol import MAYBE_REPLACED, ErrorReply, ScriptCall, WaitCommand, following, pack, reply_or_error
 
 SLOTS = 1 << 14
 MAX_ATTEMPTS = 5

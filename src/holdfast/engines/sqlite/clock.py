@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from ...clock import wall
+from ..._util.clock import wall
 from ...errors import Unsupported
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")

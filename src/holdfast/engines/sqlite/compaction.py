@@ -7,7 +7,7 @@ import sqlite3
 import time
 from pathlib import Path
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 
 FREE_BYTES = 1 << 20
 """A file is shrunk only if it has at least this many unused bytes."""

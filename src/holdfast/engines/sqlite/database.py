@@ -16,9 +16,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from ... import exits
-from ...chance import chance
-from ...clock import monotonic
+from ..._util import exits
+from ..._util.chance import chance
+from ..._util.clock import monotonic
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from .file import is_missing, open_empty, open_file
 from .forking import NO_FILE, ProcessConnection, file_at

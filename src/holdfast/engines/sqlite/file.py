@@ -9,9 +9,9 @@ import stat
 import sys
 from pathlib import Path
 
+from ..._util.private_files import give_to_owner, make_file, make_folder
 from ...contract import LAYOUT
 from ...errors import Misuse, Unsupported, other_layout
-from ...private_files import give_to_owner, make_file, make_folder
 from . import clock
 
 APPLICATION_ID = 0x486F6C64  # SQLite's `application_id` marks a file as holdfast's. The value is "Hold" in ASCII.

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ... import descriptors, forks
+from ..._util import descriptors, forks
 from ...errors import Misuse
 
 FORK_S = 1.0

@@ -7,9 +7,9 @@ import sqlite3
 from collections.abc import Generator, Iterable
 from pathlib import Path
 
-from ...clock import wall
+from ..._util.clock import wall
+from ..._util.private_files import make_file, make_folder
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
-from ...private_files import make_file, make_folder
 from .file import refuse_network
 from .forking import ProcessConnection
 

@@ -19,12 +19,12 @@ import time
 from collections.abc import Callable
 
 from ... import model
-from ...clock import monotonic
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
+from ..._util.thread_queue import ThreadQueue
 from ...contract import Deliver
 from ...errors import Unavailable
-from ...messages import get_logger
 from ...model import Signal
-from ...thread_queue import ThreadQueue
 from .claims import ATTACHED
 from .signals import FULL, SignalPort
 from .watcher import TICK_S, ProcessWatcher

@@ -16,9 +16,9 @@ import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
-from ... import descriptors, forks
-from ...chance import chance
-from ...private_files import give_to_owner
+from ..._util import descriptors, forks
+from ..._util.chance import chance
+from ..._util.private_files import give_to_owner
 
 if sys.platform == "win32":
     import msvcrt

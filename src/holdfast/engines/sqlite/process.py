@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 from ... import model
-from ...clock import monotonic
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...contract import Request
 from ...errors import HoldfastError, Misuse, Unavailable
-from ...messages import get_logger
 from ...model import Signal, Turnstile
 from .claims import ATTACHED
 from .forking import NO_FILE

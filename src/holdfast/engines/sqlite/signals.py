@@ -18,10 +18,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from pathlib import Path
 
-from ... import descriptors, forks
+from ..._util import descriptors, forks
+from ..._util.private_files import give_to_owner
 from ...errors import Misuse
 from ...model import Signal
-from ...private_files import give_to_owner
 
 SUFFIX = ".s"
 UNIX = os.name == "posix"

@@ -8,11 +8,11 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from ..._runtime.threads import refuse_subinterpreter
+from ..._transport.operations import run_async
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...model import Signal, Turnstile
-from ...runtimes.threads import refuse_subinterpreter
-from ..common.operations import run_async
 from .links import ZooKeeperLinkBase, ZooKeeperOperations
 from .requests import writes
 from .target import ZooKeeperTarget

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, ClassVar
 
-from ...messages import get_logger
-from ..common.tls import reason
+from ..._transport.tls import reason
+from ..._util.messages import get_logger
 from .connection import HUNG_UP, BufferedSocket, ZooKeeperConnection
 from .target import ZooKeeperTarget
 

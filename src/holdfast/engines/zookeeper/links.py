@@ -15,11 +15,11 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Self, TypeVar
 
-from ...clock import monotonic
+from ..._transport.operations import ParallelOperations, run
+from ..._util.clock import monotonic
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
-from ..common.operations import ParallelOperations, run
 from ..common.own_thread import in_own_thread
 from .cells import CellOperations
 from .requests import writes

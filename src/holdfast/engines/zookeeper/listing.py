@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from ...clock import wall
+from ..._util.clock import wall
 from ...model import ClaimView, Listed, Page, Snapshot, Turnstile, is_named
 from ..common.paging import names_after
 from .queue import ClaimQueue, QueuedClaim, unquote

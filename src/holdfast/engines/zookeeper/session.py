@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ... import model
-from ...clock import monotonic
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, Misuse, Unavailable
-from ...messages import get_logger
 from .client import abandon, break_connection, new_client
 from .errors import exceptions, refused
 from .requests import Create2, Exists, NodeExistsError, NoNodeError, send, states

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, TypeVar
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 from ...contract import TOMBSTONE_S, Deliver
 from ...errors import Unavailable
 from ...model import Signal, Turnstile

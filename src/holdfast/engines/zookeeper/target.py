@@ -9,9 +9,9 @@ from importlib import import_module
 from typing import Any
 from urllib.parse import unquote
 
+from ..._transport.urls import is_host, is_port, parse_options
 from ...core.locks.options import DEFAULT_TTL_S
 from ...errors import Misuse, shown
-from ..common.urls import is_host, is_port, parse_options
 
 security: Any = import_module("kazoo.security")
 

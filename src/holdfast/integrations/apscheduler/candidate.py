@@ -12,10 +12,10 @@ import time
 from datetime import UTC, datetime
 from typing import Any
 
-from ...clock import monotonic, wall
+from ..._util.clock import monotonic, wall
+from ..._util.messages import get_logger
 from ...core.hand_over import HandOverRequest
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, StaleToken
-from ...messages import get_logger
 from ...sync import Client, Election, Leadership, OpenCell
 from .last_runs import LastRuns
 from .modules import base, is_private

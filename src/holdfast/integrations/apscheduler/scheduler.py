@@ -10,7 +10,7 @@ from datetime import datetime
 from threading import get_ident
 from typing import Any
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 from ...errors import HoldfastError
 from ...sync import Client
 from .candidate import RETRY_S, SchedulerCandidate, log

@@ -22,8 +22,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import holdfast
+from holdfast._util.secret_url import hide_variables
 from holdfast.integrations.django.transactions import lock_until_commit as lock_until_commit
-from holdfast.secret_url import hide_variables
 
 T = TypeVar("T")
 

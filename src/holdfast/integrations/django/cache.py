@@ -25,10 +25,10 @@ from datetime import timedelta
 from importlib import import_module
 from typing import Any, Unpack
 
-from ...clock import wall
+from ..._util.clock import wall
+from ..._util.secret_url import hide_variables
 from ...core.locks.options import LockOptions
 from ...errors import HoldfastError, Misuse
-from ...secret_url import hide_variables
 from ...store.client.blocking import ShardedStore
 from ...store.client.operations import MOST_AT_ONCE
 from ...sync.lock import Lock

@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 from urllib.parse import quote
 
-from ... import exits
+from ..._util import exits
 
 SCHEME = "memory://"
 

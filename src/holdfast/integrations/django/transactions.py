@@ -15,11 +15,11 @@ from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
+from ..._util.messages import get_logger
 from ...core.locks import options as lock_options
 from ...core.locks.options import CommonLockOptions, LockOptions
 from ...core.session import Session
 from ...errors import HoldfastError
-from ...messages import get_logger
 from ...sync import Lease
 from ...sync.lock import Lock
 from ...sync.threads import sure_exit

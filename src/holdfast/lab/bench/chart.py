@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from ...numbers import duration, number, percent
+from ..._util.numbers import duration, number, percent
 from ...placement.svg import PALETTE, WIDTH, Canvas, text_width, wrapped
 from .waiting import WaitingRow
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from ...numbers import percentile
+from ..._util.numbers import percentile
 
 
 def jain(counts: Sequence[int]) -> float:

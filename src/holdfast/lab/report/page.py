@@ -13,7 +13,7 @@ from typing import Any
 
 import holdfast
 
-from ...numbers import duration, percentile
+from ..._util.numbers import duration, percentile
 from ..history import Event, in_words
 from . import pictures
 from .figures import ReportFigures, figures, moments, why

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from html import escape
 
-from ...numbers import duration, number
+from ..._util.numbers import duration, number
 from ...placement.svg import fitted
 from .figures import WINDOW_S, FaultSpan, Moment, ReportFigures
 

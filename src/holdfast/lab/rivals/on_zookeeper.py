@@ -8,7 +8,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
-from ...clock import now
+from ..._util.clock import now
 from .base import AdapterOptions, RivalAdapter, plain_url, session_s
 
 START_S = 10.0

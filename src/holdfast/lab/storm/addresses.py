@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from ..._transport.urls import parse_options
+from ..._util.secret_url import SecretUrl
 from ...engines import POSTGRES_SCHEMES
-from ...engines.common.urls import parse_options
-from ...secret_url import SecretUrl
 
 Address = tuple[str, int]
 """The host and the port of a server."""

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ...clock import now
+from ..._util.clock import now
 from ...errors import HoldfastError
 from ..history import Writer
 from ..proxy import TcpProxy

@@ -14,9 +14,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ...clock import now
+from ..._commands.status.evict import FoundClaim, evict, find_claims
+from ..._util.clock import now
 from ...errors import HoldfastError
-from ...status.evict import FoundClaim, evict, find_claims
 from ...sync import Client
 from ..proxy import Way, every
 from ..servers.redis import RedisServer

@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ...clock import now
+from ..._runtime.threads import drive
+from ..._util.clock import now
 from ...contract import Engine, Request
 from ...engines.common.queue_change import QueueChange
 from ...engines.document.client import DocumentClient
@@ -16,7 +17,6 @@ from ...engines.document.steps import Steps
 from ...engines.document.write_turns import Update
 from ...errors import HoldfastError
 from ...model import Snapshot, Turnstile
-from ...runtimes.threads import drive
 from ...sync import Client
 from ..checkers.agreement import STEP_S, WAKE_S
 from .crew import StormCrew

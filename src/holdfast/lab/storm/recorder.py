@@ -15,7 +15,7 @@ import itertools
 from collections.abc import Generator
 from typing import Any
 
-from ...clock import now
+from ..._util.clock import now
 from ...core.claim_state import ClaimState
 from ...core.locks.lease import LeaseBase, claim_state_of
 from ...core.session import Session

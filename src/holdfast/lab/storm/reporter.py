@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from ...clock import now
+from ..._util.clock import now
 from ...core.session import Session
 from ...model import NEVER_S
 from ..history import Writer

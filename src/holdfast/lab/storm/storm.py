@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ...clock import now
+from ..._runtime.threads import drive
+from ..._util.clock import now
+from ..._util.private_files import make_folder
 from ...contract import Capabilities
 from ...errors import HoldfastError
-from ...private_files import make_folder
-from ...runtimes.threads import drive
 from ...sync import Client, connect
 from .. import history
 from ..checkers import CHECKERS, Verdict

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ..._util.secret_url import SecretUrl
 from ...engines import engine_for
 from ...engines.document.timing import DRIFT_SHARE
 from ...errors import Misuse
-from ...secret_url import SecretUrl
 from ..servers import ServerProcess
 from ..servers.aws import local_credentials
 from ..servers.consul import ConsulServer

@@ -6,8 +6,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import NoReturn
 
+from ..._util.text_input import decode_text
 from ...errors import Misuse
-from ...text_input import decode_text
 
 MAX_BYTES = 1 << 24
 """The largest nodes file. 100,000 nodes take about 5 MB."""

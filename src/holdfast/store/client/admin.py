@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import NamedTuple
 
-from ...clock import monotonic, wall
+from ..._runtime.threads import drive
+from ..._util.clock import monotonic, wall
+from ..._util.secret_url import hide_variables
 from ...errors import Misuse, Unavailable
 from ...placement.descriptions import in_words
 from ...placement.plan import Plan
-from ...runtimes.threads import drive
-from ...secret_url import hide_variables
 from ...sync.client import Client
 from ..data.map import PARTITIONS, Server, Servers, StoreMap, placement_of, servers_of
 from ..data.marker import NEW

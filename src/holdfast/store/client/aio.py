@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import Any, Self, TypeVar
 
+from ..._util.clock import monotonic
+from ..._util.secret_url import hide_variables
 from ...aio.client import Client
-from ...clock import monotonic
-from ...secret_url import hide_variables
 from ..data.map import Server, StoreMap, servers_of
 from ..data.requests import Operation
 from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number

@@ -7,7 +7,7 @@ import weakref
 from functools import partial
 from typing import Any
 
-from ... import forks, pickling
+from ..._util import forks, pickling
 from ...aio.client import Client
 from ...errors import Misuse
 from ..data.map import StoreMap

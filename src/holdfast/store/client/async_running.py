@@ -7,10 +7,10 @@ import contextlib
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...aio.client import Client
-from ...clock import monotonic
 from ...errors import HoldfastError
-from ...messages import get_logger
 from ..data.map import StoreMap
 from ..data.requests import Operation
 from ..maintenance import map_cell

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from typing import Any, Self, TypeVar
 
-from ...clock import monotonic
-from ...runtimes.threads import drive
-from ...secret_url import hide_variables
+from ..._runtime.threads import drive
+from ..._util.clock import monotonic
+from ..._util.secret_url import hide_variables
 from ...sync.client import Client
 from ..data.map import Server, StoreMap, servers_of
 from ..data.requests import Operation

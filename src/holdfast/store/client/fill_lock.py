@@ -17,12 +17,12 @@ import weakref
 from collections.abc import AsyncGenerator, Generator
 from typing import TYPE_CHECKING, Any
 
-from ...clock import monotonic
+from ..._runtime.threads import drive
+from ..._util.clock import monotonic
 from ...core.session import Session
 from ...errors import AcquireTimeout, HoldfastError, Unavailable
 from ...model import Snapshot, Turnstile
 from ...placement.hashing import xxh64
-from ...runtimes.threads import drive
 from ..data.validation import Key, key_of
 from .single_flight import RECHECK_S
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ...runtimes.threads import drive
+from ..._runtime.threads import drive
 from .blocking import ShardedStore
 from .bulk import Restored, added, delete_copies, next_page
 from .redis_source import OWN, RedisSource

@@ -10,9 +10,9 @@ import weakref
 from functools import partial
 from typing import Any
 
-from ... import exits, forks, pickling
+from ..._runtime.threads import drive, refuse_subinterpreter
+from ..._util import exits, forks, pickling
 from ...errors import Misuse
-from ...runtimes.threads import drive, refuse_subinterpreter
 from ...sync.client import Client
 from ..data.map import StoreMap
 from ..maintenance import map_cell

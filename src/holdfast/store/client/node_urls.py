@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from ...engines.redis.nodes.group import ServerIdentity
+from ..._transport.redis.nodes.group import ServerIdentity
 from ...errors import Misuse, Unavailable
 from ..data.map import Server, Servers, StoreMap, address
 from ..data.marker import SERVING, NodeMarker, belongs_elsewhere, unpack

@@ -9,12 +9,12 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from ...clock import wall
-from ...engines.redis.connections import RedisConnection
-from ...engines.redis.protocol import CHANNELS, ErrorReply, exception_for, pack
-from ...engines.redis.target import target_at
+from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.protocol import CHANNELS, ErrorReply, exception_for, pack
+from ..._transport.redis.target import target_at
+from ..._util.clock import wall
+from ..._util.secret_url import hide_variables
 from ...errors import Misuse, OutcomeUnknown, Unavailable
-from ...secret_url import hide_variables
 from ..data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
 from ..maintenance.repair import FIRST_VALUES, ROUND_BYTES, next_count
 from ..node.packing import literal_pattern

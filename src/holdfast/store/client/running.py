@@ -7,11 +7,11 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from ...clock import monotonic
+from ..._runtime.threads import drive
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
 from ...core.groups.watch import Watch
 from ...errors import HoldfastError, Misuse, Unavailable
-from ...messages import get_logger
-from ...runtimes.threads import drive
 from ...sync.client import Client
 from ..data.map import StoreMap
 from ..data.requests import Operation

@@ -12,7 +12,7 @@ import threading
 from collections.abc import AsyncGenerator, Generator
 from typing import Any, Generic, TypeVar
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 from ..data.validation import Key, key_of
 
 L = TypeVar("L")

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ...chance import chance
-from ...clock import monotonic, now, wall
+from ..._util.chance import chance
+from ..._util.clock import monotonic, now, wall
 from ...errors import Misuse
 from ..data import validation
 from ..data.cache import ValueCache

@@ -10,8 +10,8 @@ import inspect
 from collections.abc import Callable
 from typing import Any, NoReturn, TypeVar
 
+from ..._util.secret_url import hide_variables
 from ...errors import Misuse
-from ...secret_url import hide_variables
 
 C = TypeVar("C", bound=type[Any])
 

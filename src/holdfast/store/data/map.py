@@ -21,11 +21,11 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, Self, cast
 from urllib.parse import urlsplit
 
+from ..._util.secret_url import SecretUrl, hide_variables
 from ...errors import Misuse, other_layout, shown
 from ...model import check_name
 from ...placement import Node, Rendezvous, hash_key
 from ...placement.hashing import Key, is_whole, xxh64
-from ...secret_url import SecretUrl, hide_variables
 from .requests import RequestOrigin
 
 LAYOUT = 1

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
+from ..._util.messages import get_logger
 from ...errors import Unavailable
-from ...messages import get_logger
 from ..data.marker import RETURNED, SERVING
 from ..data.record import GRACE_MS
 from ..data.requests import Operation, SumRecords, SumReply

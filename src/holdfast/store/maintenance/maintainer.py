@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import NamedTuple
 
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
-from ...messages import get_logger
 from ..data.marker import RETURNED, SERVING, SETTLE_S, STALE
 from ..data.record import GRACE_MS
 from ..transport.node_health import PROBE_S

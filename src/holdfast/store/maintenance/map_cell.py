@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from typing import NamedTuple, Self
 
+from ..._util.secret_url import hide_variables
 from ...contract import Capabilities
 from ...core import cell as cells
 from ...core.cell import CellOpening
@@ -18,7 +19,6 @@ from ...core.locks.waiting import Queue
 from ...core.session import Session
 from ...errors import AcquireTimeout, Misuse
 from ...model import NEVER_S, Change, Turnstile, check_name
-from ...secret_url import hide_variables
 from ..data.map import StoreMap
 
 TTL_S = 15.0

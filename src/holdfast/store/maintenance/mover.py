@@ -21,8 +21,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from ...messages import get_logger
 from ..data.map import Servers, StoreMap
 from ..data.marker import NEW, RETURNED, SERVING, NodeMarker, belongs_elsewhere, new_incarnation, unpack
 from ..data.requests import ChangeState, JoinStore, Operation, WriteRecords, WriteReply

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...messages import get_logger
+from ..._util.messages import get_logger
 from ..data.ages import clock_trouble
 from ..data.marker import NEW, unpack
 from ..data.requests import ProbeReply

@@ -22,7 +22,7 @@ When you change a script, mind two pitfalls of Lua. Numbers are exact only below
 
 from __future__ import annotations
 
-from ...engines.redis.scripts import Script
+from ..._transport.redis.script import Script
 from ..data import marker, record
 from ..data.requests import MOST_HINTS, MOST_TURNS
 

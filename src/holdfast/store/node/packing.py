@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from ...engines.redis.protocol import CHANNELS, ScriptCall, bulk, reply_or_error
-from ...engines.redis.scripts import Script
+from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, reply_or_error
+from ..._transport.redis.script import Script
 from ..data import beat as beats
 from ..data import record as records
 from ..data.record import FENCED, HEAD_BYTES, KEPT, NEWER, WriteStamp, record_key, stored_key

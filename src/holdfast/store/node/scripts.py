@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...engines.redis.scripts import Script
+from ..._transport.redis.script import Script
 from .lua import BASE, EXPIRING, NUMBERS, script
 
 # A plain write of one value comes before the helper functions, because defining those takes longer than the write.

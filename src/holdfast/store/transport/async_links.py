@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ...engines.common.operations import run_async
+from ..._transport.operations import run_async
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.map import StoreMap
 from ..data.requests import FetchNewMap, NodeRequest, NodeRequests, Operation, PackedRequest, Round
@@ -15,7 +15,7 @@ from .round_progress import NodeReplies, PackedRequests, RoundProgress
 from .servers import CONNECT_S, NodeServers, run_id_of
 
 if TYPE_CHECKING:
-    from ...engines.redis.nodes.async_connections import AsyncNodeConnection, AsyncNodeConnections
+    from ..._transport.redis.nodes.async_connections import AsyncNodeConnection, AsyncNodeConnections
 
 T = TypeVar("T")
 
@@ -122,7 +122,7 @@ class AsyncStoreLink:
                 self._send_to(progress, node, connection, packed)
 
     def _use_redis(self) -> AsyncNodeConnections[str]:
-        from ...engines.redis.nodes.async_connections import AsyncNodeConnections
+        from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
         from ..node.packing import pack
 
         self._pack = pack

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Any
 
-from ...engines.redis.nodes.async_subscribers import AsyncNodeSubscribers
-from ...engines.redis.nodes.subscribers import NodeSubscribers, NodeSubscription
-from ...engines.redis.protocol import ErrorReply, pack
+from ..._transport.redis.nodes.async_subscribers import AsyncNodeSubscribers
+from ..._transport.redis.nodes.subscribers import NodeSubscribers, NodeSubscription
+from ..._transport.redis.protocol import ErrorReply, pack
+from ..._util.messages import get_logger
 from ...errors import HoldfastError, Unsupported
-from ...messages import get_logger
 from ..data.cache import CHANNEL, ValueCache
 from ..node.packing import key_prefix
 from .servers import NodeServers

@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ... import descriptors
-from ...clock import monotonic
-from ...engines.common.connection_pool import ConnectionPool
-from ...engines.common.operations import run
-from ...engines.redis.nodes.group import LOST, NOT_CONNECTED, PROGRESS
+from ..._transport.connection_pool import ConnectionPool
+from ..._transport.operations import run
+from ..._transport.redis.nodes.group import LOST, NOT_CONNECTED, PROGRESS
+from ..._util import descriptors
+from ..._util.clock import monotonic
 from ...errors import HoldfastError, Unavailable
 from ..data.map import StoreMap
 from ..data.requests import FetchNewMap, NodeRequests, Operation, PackedRequest, Round
@@ -18,7 +18,7 @@ from .round_progress import NodeReplies, PackedRequests, RoundProgress
 from .servers import CONNECT_S, NodeServers, run_id_of
 
 if TYPE_CHECKING:
-    from ...engines.redis.nodes.connections import NodeConnections
+    from ..._transport.redis.nodes.connections import NodeConnections
 
 T = TypeVar("T")
 
@@ -95,7 +95,7 @@ class StoreConnections:
 
     def _use_redis(self) -> NodeConnections[str]:
         # A store in SQLite files works without the package redis, so import this only when it is needed.
-        from ...engines.redis.nodes.connections import NodeConnections
+        from ..._transport.redis.nodes.connections import NodeConnections
         from ..node.packing import pack
 
         self._pack = pack

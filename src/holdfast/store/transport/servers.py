@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
-from ...engines.redis.nodes.group import NodeGroup, ServerIdentity
+from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
+from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
-from ...secret_url import hide_variables
 from ..data.map import Server
 from ..data.marker import SYNCED
 from ..data.requests import (
@@ -34,7 +34,7 @@ from .node_health import NodeHealth
 from .round_progress import node_error
 
 if TYPE_CHECKING:
-    from ...engines.redis.target import RedisTarget
+    from ..._transport.redis.target import RedisTarget
 
 CONNECT_S = 2.0
 """How long connecting to a node may take."""
@@ -154,7 +154,7 @@ def run_id_of(identity: ServerIdentity) -> str:
 @hide_variables
 def _target_at(url: str, asynchronous: bool) -> RedisTarget:
     try:
-        from ...engines.redis.target import target_at
+        from ..._transport.redis.target import target_at
     except ModuleNotFoundError as missing:
         if missing.name and missing.name.startswith("holdfast"):
             raise

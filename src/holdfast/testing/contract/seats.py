@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 from ...contract import Engine, Request
 from ...model import (
     ADMITTED,

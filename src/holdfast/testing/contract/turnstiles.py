@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ...clock import monotonic
+from ..._util.clock import monotonic
 from ...errors import Misuse
 from ...model import ADMITTED, UNBOUNDED, ClaimStatus, State, Turnstile
 from .seats import Seat, eventually

@@ -14,11 +14,11 @@ from botocore.config import Config  # pyright: ignore[reportMissingTypeStubs]
 from botocore.parsers import ResponseParserError  # pyright: ignore[reportMissingTypeStubs]
 from urllib3.exceptions import HTTPError
 
-from ....clock import monotonic
+from ...._transport.tls import reason
+from ...._transport.urls import StoreUrl
+from ...._util.clock import monotonic
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
-from ...common.tls import reason
-from ...common.urls import StoreUrl
 from ..store import Throttled
 from .http_date import pause_of, seconds_of
 

@@ -10,11 +10,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from ....clock import monotonic
+from ...._transport.urls import StoreUrl
+from ...._util.clock import monotonic
+from ...._util.messages import get_logger
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from ....messages import get_logger
 from ...common.facts import ServerAccess
-from ...common.urls import StoreUrl
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled
 from .http_client import PAUSE_S, HttpAccess, HttpClient, HttpReply

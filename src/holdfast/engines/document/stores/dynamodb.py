@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from zlib import crc32
 
-from ....clock import wall
+from ...._util.clock import wall
+from ...._util.messages import get_logger
 from ....errors import Misuse, shown
-from ....messages import get_logger
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, Throttled

@@ -15,11 +15,11 @@ from collections.abc import Generator, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from ....clock import monotonic
+from ...._transport.connection_pool import ConnectionPool
+from ...._transport.tls import reason
+from ...._util.clock import monotonic
+from ...._util.secret_url import SecretUrl
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from ....secret_url import SecretUrl
-from ...common.connection_pool import ConnectionPool
-from ...common.tls import reason
 from ..store import Throttled
 from .http_date import pause_of
 

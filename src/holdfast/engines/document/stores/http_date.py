@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from email.utils import mktime_tz, parsedate_tz
 
-from ....clock import wall
+from ...._util.clock import wall
 
 LONGEST_PAUSE_S = 30.0
 """A longer ``Retry-After`` is cut to this."""

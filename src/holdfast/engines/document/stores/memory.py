@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ....clock import monotonic, wall
-from ....thread_queue import ThreadQueue
+from ...._util.clock import monotonic, wall
+from ...._util.thread_queue import ThreadQueue
 from ..store import Document, DocumentStore, DocumentWatch
 
 

@@ -25,10 +25,10 @@ from pymongo.read_concern import ReadConcern
 from pymongo.uri_parser import parse_uri
 from pymongo.write_concern import WriteConcern
 
+from ...._transport.urls import StoreUrl
+from ...._util.messages import get_logger
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
-from ....messages import get_logger
 from ...common.facts import ServerAccess
-from ...common.urls import StoreUrl
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentStore, DocumentWatch, Throttled

@@ -13,11 +13,11 @@ from typing import Any
 import pymongo
 from pymongo.errors import OperationFailure, PyMongoError
 
-from ....clock import monotonic
+from ...._util.clock import monotonic
+from ...._util.messages import get_logger
+from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError
-from ....messages import get_logger
 from ....model import NEVER_S
-from ....thread_queue import ThreadQueue
 from ..store import Document, DocumentWatch
 
 log = get_logger("holdfast.mongodb")

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, ClassVar
 
-from ....clock import now
+from ...._util.clock import now
 from ....contract import Capabilities
 from ....errors import HoldfastError
 from ....sync import Client, Lease

@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
+from ...._runtime.threads import drive
 from ....core.claim_state import ClaimState
 from ....core.locks.lease import claim_state_of
 from ....errors import StaleToken
 from ....model import Fence
-from ....runtimes.threads import drive
 from ....sync import Client, Lease
 from ....sync.cell import OpenCell
 from .base import WAIT_S, Workload

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from ....._util.text_input import read_small_file
 from .....errors import Misuse, Unavailable
-from .....text_input import read_small_file
 from ..http_client import HttpAccess
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")

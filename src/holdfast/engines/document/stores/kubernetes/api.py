@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, cast
 
-from .....clock import monotonic
+from ....._util.clock import monotonic
 from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...store import Throttled
 from ..http_client import PAUSE_S, HttpClient, HttpReply

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from ....._util.messages import get_logger
+from ....._util.text_input import read_small_file
 from .....errors import Misuse, Unsupported, shown
-from .....messages import get_logger
-from .....text_input import read_small_file
 from ..http_client import basic
 from .access import ClusterAccess, tls_context, token_in
 from .api import fields

@@ -14,7 +14,7 @@ import re
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from .....clock import wall
+from ....._util.clock import wall
 from .....contract import LAYOUT
 from .....errors import Misuse, shown
 from ...names import key_of

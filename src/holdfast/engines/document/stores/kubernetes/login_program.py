@@ -11,7 +11,7 @@ import threading
 from collections.abc import Mapping
 from typing import IO, Any, NamedTuple
 
-from .....clock import monotonic, wall
+from ....._util.clock import monotonic, wall
 from .....errors import Misuse, Unavailable
 from .lease import time_of
 

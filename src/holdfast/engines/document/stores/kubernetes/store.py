@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from .....clock import monotonic
+from ....._transport.urls import StoreUrl
+from ....._util.clock import monotonic
 from .....errors import Misuse, Unavailable
 from ....common.facts import ServerAccess
-from ....common.urls import StoreUrl
 from ...names import LAYOUT_KEY
 from ...store import Document, DocumentStore, DocumentWatch
 from ..http_date import seconds_of

@@ -10,11 +10,11 @@ import threading
 from collections.abc import Callable
 from urllib.parse import quote
 
-from .....chance import chance
-from .....clock import monotonic
+from ....._util.chance import chance
+from ....._util.clock import monotonic
+from ....._util.messages import get_logger
+from ....._util.thread_queue import ThreadQueue
 from .....errors import HoldfastError, Misuse, Unavailable
-from .....messages import get_logger
-from .....thread_queue import ThreadQueue
 from ...store import Document, DocumentWatch, Throttled
 from ..http_client import HttpConnection, HttpReply
 from .api import ApiServer, fields, is_lease

@@ -13,10 +13,10 @@ from typing import Any
 import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import CLIENT, CR, ER  # type: ignore[import-untyped]
 
-from ..... import descriptors
-from .....clock import monotonic
+from ....._transport.connection_pool import IDLE_S
+from ....._util import descriptors
+from ....._util.clock import monotonic
 from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
-from ....common.connection_pool import IDLE_S
 from ...store import Throttled
 
 SESSION = (

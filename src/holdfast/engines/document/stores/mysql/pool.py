@@ -7,10 +7,10 @@ import queue
 import threading
 from collections.abc import Callable
 
-from ..... import descriptors
-from .....clock import monotonic
-from .....thread_queue import ThreadQueue
-from ....common.connection_pool import ConnectionPool
+from ....._transport.connection_pool import ConnectionPool
+from ....._util import descriptors
+from ....._util.clock import monotonic
+from ....._util.thread_queue import ThreadQueue
 from .connection import MySqlConnection
 
 MAX_CONNECTIONS = 8

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from ....._transport.urls import StoreUrl
 from .....errors import Misuse, shown
-from ....common.urls import StoreUrl
 
 OPTIONS = ("table", "unix_socket", "ssl_ca", "ssl_cert", "ssl_key")
 

@@ -14,7 +14,7 @@ from typing import Any
 import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import ER  # type: ignore[import-untyped]
 
-from .....clock import monotonic
+from ....._util.clock import monotonic
 from .....errors import Misuse, OutcomeUnknown, Unavailable, shown
 from ....common.facts import ServerAccess
 from ...store import AdvisoryLocks, Document, DocumentStore

@@ -1,0 +1,187 @@
+"""The placement algorithms among which `holdfast choose ring` chooses: their features and measured figures."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from ...placement import ALGORITHMS
+from ...placement.maglev import is_prime
+from . import shipped
+
+
+def table_size(nodes: int) -> int:
+    """Return a table size for Maglev: a prime of at least 65,537, and at least 100 times the number of nodes."""
+    return next(size for size in range(max(65_537, 100 * nodes), 1 << 32) if is_prime(size))
+
+
+def capacity(nodes: int) -> int:
+    """Return a capacity for Anchor that leaves room for twice the nodes."""
+    return 2 * nodes
+
+
+@dataclass(frozen=True, slots=True)
+class Algorithm:
+    """An algorithm that can be recommended. ``algorithm`` is its name in `placement.ALGORITHMS`.
+
+    ``places_as`` names a program, such as twemproxy, that maps each key to the same node.
+    """
+
+    key: str
+    title: str
+    algorithm: str
+    code: str
+    """Sample code, which may have the placeholders {table_size} and {capacity}."""
+    good_for: str
+    ranges: bool = False
+    places_as: str = ""
+    capacity: bool = False
+    moves_more_with_zones: bool = False
+    note: str = ""
+
+    def code_for(self, nodes: int) -> str:
+        """Return the sample code with the options for this many nodes."""
+        return self.code.format(table_size=table_size(nodes), capacity=capacity(nodes))
+
+    @property
+    def to_agree_on(self) -> int:
+        """What clients must agree on: 0 for the names of the nodes, 1 for their order too, 2 also for ``capacity``."""
+        return 2 if self.capacity else int(ALGORITHMS[self.algorithm].ordered)
+
+    @property
+    def abilities(self) -> int:
+        """How many of these it has: weights, the removal of any node, and plans by ranges of hashes."""
+        kind = ALGORITHMS[self.algorithm]
+        return sum((kind.weighted, kind.removes_any, self.ranges))
+
+
+CANDIDATES = (
+    Algorithm(
+        "ring",
+        "HashRing",
+        "ring",
+        "HashRing(nodes)",
+        "general use; it can list the ranges of hashes that move when nodes change",
+        ranges=True,
+    ),
+    Algorithm(
+        "rendezvous",
+        "Rendezvous",
+        "rendezvous",
+        "Rendezvous(nodes)",
+        "few nodes, exact weights",
+        note="each lookup computes a score for every node, so it is slow with many nodes",
+    ),
+    Algorithm(
+        "multiprobe",
+        "MultiProbe",
+        "multiprobe",
+        "MultiProbe(nodes)",
+        "very many nodes, when each client knows only the nodes' names",
+        note=(
+            "MultiProbe keeps any node from being overloaded, but some may get too few keys: with two or three "
+            "nodes, loads may differ a lot"
+        ),
+    ),
+    Algorithm(
+        "maglev",
+        "Maglev",
+        "maglev",
+        "Maglev(nodes, table_size={table_size})",
+        "load balancers that need the fastest lookups",
+        note="Maglev rebuilds its whole lookup table on every change of the nodes",
+    ),
+    Algorithm("jump", "Jump", "jump", "Jump(nodes)", "numbered shards"),
+    Algorithm(
+        "choose",
+        "Choose",
+        "choose",
+        "Choose(nodes)",
+        "unweighted nodes that are often added and removed",
+        note=(
+            "lookups become much slower once most nodes have been removed; if that happens, start afresh with "
+            "Choose(nodes)"
+        ),
+    ),
+    Algorithm(
+        "anchor",
+        "Anchor",
+        "anchor",
+        "Anchor(nodes, capacity={capacity})",
+        "fast lookups with a fixed capacity",
+        capacity=True,
+        moves_more_with_zones=True,
+        note="capacity= is the maximum number of nodes; changing it later moves most keys",
+    ),
+    Algorithm(
+        "ketama-libmemcached",
+        "ketama, as libmemcached",
+        "ketama",
+        "placement.ketama_libmemcached(nodes)",
+        "data that memcached clients have stored",
+        places_as="libmemcached",
+    ),
+    Algorithm(
+        "ketama-twemproxy",
+        "ketama, as twemproxy",
+        "ketama",
+        "placement.ketama_twemproxy(nodes)",
+        "data that was stored through twemproxy",
+        places_as="twemproxy",
+    ),
+    Algorithm(
+        "envoy-ring",
+        "Envoy's ring",
+        "envoy-ring",
+        "placement.envoy_ring_hash(nodes)",
+        "requests that Envoy routes with RING_HASH",
+        places_as="envoy-ring",
+    ),
+    Algorithm(
+        "envoy-maglev",
+        "Envoy's Maglev",
+        "maglev",
+        "placement.envoy_maglev(nodes)",
+        "requests that Envoy routes with MAGLEV",
+        places_as="envoy-maglev",
+    ),
+)
+
+
+class RingFigures(NamedTuple):
+    """The measured speed, memory and balance of an algorithm."""
+
+    one_ns: float
+    batch_ns: float
+    bytes_per_node: float
+    build_ms: float
+    change_ms: float
+    excess: float | None
+    """The load of the busiest node, divided by the load that it would have with a perfect algorithm."""
+    moved: float | None
+    """The keys that move when a node is removed, divided by those that it had. The ideal is 1."""
+    strays: float
+    """The fraction of the moves that went from one unchanged node to another."""
+
+
+def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
+    """Return the measured number of nodes that is closest to ``nodes``, and each algorithm's figures for it."""
+    tables = {int(one.title.split()[0].replace(",", "")): one for one in shipped.tables("placement", "All algorithms")}
+    size = min(tables, key=lambda one: abs(math.log(one / nodes)))
+    table, found = tables[size], dict[str, RingFigures]()
+    for one in CANDIDATES:
+        if one.title in table.rows:
+
+            def figure(column: str, row: str = one.title) -> float | None:
+                return table.figure(row, column)
+
+            # The column is empty if the bench used too few keys.
+            most = table.numbers(one.title, "max / mean")
+            found[one.key] = RingFigures(
+                figure("get_node, hot, ns") or 0.0, figure("batch, cold, ns") or 0.0, figure("bytes / node") or 0.0,
+                figure("build ms") or 0.0, figure("remove ms") or 0.0,
+                max(1.0, most[0] / (*most, 1.0)[1]) if most else None,
+                figure("remove"), figure("between others") or 0.0,
+            )  # fmt: skip
+    return size, found

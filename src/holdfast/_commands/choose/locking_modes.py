@@ -1,0 +1,144 @@
+"""Recommends whether to queue for a lock each time or to keep it, and shows by figures why not to poll."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import Enum
+from typing import NamedTuple
+
+from ..._util.numbers import duration, number
+from . import shipped
+from .choice import SAME, Criterion, RankedChoice, Rule, choose
+from .lock_figures import LockFigures
+from .lock_questions import LockAnswers
+
+BATCH_MS = 5.0
+
+
+class LockingMode(Enum):
+    """How a process takes a lock again and again.
+
+    QUEUE queues for each use. STICKY keeps the lock until another process wants it, and BATCH for 5 ms beyond that.
+    """
+
+    QUEUE = ""
+    STICKY = "sticky=True"
+    BATCH = "sticky=True, batch_s=0.005"
+
+    @property
+    def title(self) -> str:
+        """The name that is printed."""
+        return {"QUEUE": "wait in the queue each time", "STICKY": "sticky", "BATCH": "sticky, in batches of 5 ms"}[
+            self.name
+        ]
+
+
+class ModeOnDeployment(NamedTuple):
+    """The figures of one mode on one deployment. What was not measured is None."""
+
+    mode: LockingMode
+    pair_s: float | None
+    """The time to acquire and release the lock again, if nobody has taken it in between."""
+    turns_per_s: float | None
+    longest_wait_s: float | None
+
+
+def may_be_sticky(answers: LockAnswers) -> bool:
+    return answers.recipe == "lock" and answers.double != "token" and (answers.again == "same" or not answers.contended)
+
+
+def choose_mode(
+    answers: LockAnswers, pair_s: float | None, turns_per_s: float | None, figures: LockFigures | None
+) -> RankedChoice[ModeOnDeployment]:
+    """Rank the modes. ``pair_s`` is the time to acquire and release a free lock, and ``turns_per_s`` how often it can
+    change hands. Both include the network.
+    """
+    hold_s = answers.hold_ms / 1e3
+    if figures is None:
+        found = [ModeOnDeployment(mode, None, None, None) for mode in LockingMode]
+    else:
+        found = [
+            ModeOnDeployment(LockingMode.QUEUE, pair_s, turns_per_s, figures.longest_wait_s),
+            ModeOnDeployment(LockingMode.STICKY, figures.kept_pair_s, turns_per_s, figures.longest_wait_s),
+            ModeOnDeployment(
+                LockingMode.BATCH,
+                figures.kept_pair_s,
+                1 / (1 / figures.batched_per_s + hold_s),
+                figures.batched_longest_wait_s,
+            ),
+        ]
+    return choose(found, rules(answers), criteria(answers))
+
+
+def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
+    """Return the rules that the answers imply. A wish for fairness, say, excludes modes that jump the queue."""
+
+    def recipe(one: ModeOnDeployment) -> str | None:
+        return "only lock() can be sticky" if one.mode is not LockingMode.QUEUE and answers.recipe != "lock" else None
+
+    def token(one: ModeOnDeployment) -> str | None:
+        if one.mode is not LockingMode.QUEUE and answers.double == "token":
+            return (
+                "a lock that is kept between uses (sticky) keeps the same token, so your storage could not "
+                "refuse late writes from an earlier use"
+            )
+        return None
+
+    def order(one: ModeOnDeployment) -> str | None:
+        return (
+            "a process may take the lock again while others wait"
+            if one.mode is LockingMode.BATCH and answers.fair == "yes"
+            else None
+        )
+
+    def turns(one: ModeOnDeployment) -> str | None:
+        if one.mode is LockingMode.STICKY and answers.again == "any" and answers.contended:
+            return "another process usually takes the lock next, so keeping it between uses gains nothing"
+        if one.mode is LockingMode.BATCH and not answers.contended:
+            return "nobody else wants the lock, so keeping it while others wait (batch_s=) gains nothing"
+        if one.mode is LockingMode.BATCH and answers.hold_ms >= BATCH_MS:
+            return (
+                f"you hold the lock for {answers.hold_ms:g} ms at a time, so keeping it for up to "
+                f"{BATCH_MS:g} ms (batch_s=) leaves no time to reuse it"
+            )
+        return None
+
+    def latency(one: ModeOnDeployment) -> str | None:
+        if answers.latency_ms and one.pair_s is not None and one.pair_s * 1e3 > answers.latency_ms:
+            return (
+                f"acquiring and releasing a free lock takes {duration(one.pair_s)}, but your limit is "
+                f"{answers.latency_ms:g} ms"
+            )
+        return None
+
+    return [Rule("recipe", recipe), Rule("token", token), Rule("order", order), Rule("turns", turns),
+            Rule("latency", latency)]  # fmt: skip
+
+
+def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
+    """Return the criteria for modes, the most important first."""
+    again = Criterion[ModeOnDeployment]("time to take it again", lambda one: one.pair_s, duration, tolerance=SAME)
+    turns = Criterion[ModeOnDeployment](
+        "holders per second", lambda one: one.turns_per_s, number, more=True, tolerance=SAME
+    )
+    return [again, turns] if answers.again == "same" or not answers.contended else [turns]
+
+
+class WaitingFigures(NamedTuple):
+    """The costs of one strategy of waiting on Redis, such as polling."""
+
+    strategy: str
+    waiters: int
+    handovers_per_s: float
+    longest_wait_s: float
+    calls_per_handover: float
+
+
+def strategies() -> Iterator[WaitingFigures]:
+    table = shipped.table("waiting", "Measured")
+    most = max(int(name.partition(",")[0]) for name in table.rows)
+    for name in table.rows:
+        waiters, _, strategy = name.partition(", ")
+        if int(waiters) == most:
+            figures = [table.figure(name, column) or 0.0 for column in ("hand-overs/s", "max", "calls per hand-over")]
+            yield WaitingFigures(strategy, most, *figures)

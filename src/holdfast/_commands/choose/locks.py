@@ -1,0 +1,238 @@
+"""Recommends a deployment for `holdfast choose lock`, by speed, ease of setup and behaviour under faults."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from ..._util.numbers import duration, number
+from .choice import SAME, Criterion, RankedChoice, Rule, choose
+from .deployments import DEPLOYMENTS, FAULTS, KEPT, STOPS, Deployment
+from .lock_figures import MeasuredLocks
+from .lock_questions import LockAnswers
+from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_sticky
+
+
+class LockCandidate(NamedTuple):
+    """A deployment with estimates of its speed, which are None if it was not measured, and of its setup."""
+
+    deployment: Deployment
+    # The time to acquire and release a free lock, with round trips.
+    pair_s: float | None
+    quickest_s: float | None
+    """The same for a sticky lock, if the answers allow one."""
+    # How many times per second a busy lock can pass from one holder to the next.
+    turns_per_s: float | None
+    setup_steps: int
+    """0 for no work, 1 for changing a setting, and else the number of new servers plus 1."""
+
+
+@dataclass(frozen=True, slots=True)
+class LockAdvice:
+    """Which deployment to run, and how to use it."""
+
+    answers: LockAnswers
+    measured: MeasuredLocks
+    choice: RankedChoice[LockCandidate]
+    mode: RankedChoice[ModeOnDeployment] | None
+    """The ranking of modes on the recommended deployment, if there is one."""
+    ttl_s: float | None
+    warnings: tuple[str, ...] = field(default=())
+
+
+def candidates(answers: LockAnswers, measured: MeasuredLocks) -> list[LockCandidate]:
+    """Return all deployments, with their speed estimated for the user's network and workload."""
+    found: list[LockCandidate] = []
+    for one in DEPLOYMENTS:
+        figures = measured.of(one.key)
+        network_s = 0.0 if answers.machines == "one" or one.key in measured.here else answers.round_trip_ms / 1e3
+        pair_s = quickest_s = turns = None
+        if figures is not None:
+            pair_s = figures.pair_s + one.round_trips * network_s
+            quickest_s = figures.kept_pair_s if may_be_sticky(answers) else pair_s
+            turns = 1 / (1 / figures.turns_per_s(answers.hold_ms / 1e3) + one.round_trips / 2 * network_s)
+        found.append(LockCandidate(one, pair_s, quickest_s, turns, _setup_steps(one, answers)))
+    return found
+
+
+def _setup_steps(one: Deployment, answers: LockAnswers) -> int:
+    if not one.servers or one.key in answers.running:
+        return 0
+    return 1 if one.setting_of in answers.running else 1 + one.servers
+
+
+def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
+    """Return the rules that the answers imply."""
+
+    def of(title: str, broken: Callable[[Deployment], str | None]) -> Rule[LockCandidate]:
+        return Rule(title, lambda candidate: broken(candidate.deployment))
+
+    def reach(one: Deployment) -> str | None:
+        return "works on one machine only" if answers.machines == "many" and one.reach == "one" else None
+
+    def recipe(one: Deployment) -> str | None:
+        needs_more = answers.recipe != "lock"
+        return f"has only exclusive locks, no {answers.recipe}" if needs_more and one.exclusive_only else None
+
+    def fair(one: Deployment) -> str | None:
+        return (
+            "does not always hand out the lock in the order of the requests"
+            if answers.fair == "yes" and not one.fair
+            else None
+        )
+
+    def survives(fault: str) -> Callable[[Deployment], str | None]:
+        def broken(one: Deployment) -> str | None:
+            outcome = one.faults[fault]
+            if outcome.kind == STOPS or (outcome.kind != KEPT and answers.must_be_right):
+                return f"{fault}: {outcome.explanation}"
+            return None
+
+        return broken
+
+    def site(one: Deployment) -> str | None:
+        if answers.site_loss == "stop":
+            return None
+        if answers.sites == "1" or not one.servers:
+            return "runs in a single data centre, so it cannot survive the loss of that data centre"
+        if answers.sites == "2":
+            return "cannot fail over safely with only two data centres: neither can tell whether the other is down"
+        return survives("node")(one)
+
+    def takeover(one: Deployment) -> str | None:
+        if one.fastest_takeover_s > answers.takeover_s:
+            required = f"{answers.takeover_s:g} s are required"
+            return f"a dead holder's lock is free after {one.fastest_takeover_s:g} s at the earliest, but {required}"
+        return None
+
+    def thousands(one: Deployment) -> str | None:
+        if answers.contenders >= MANY and not one.thousands_wait:
+            return (
+                "each new waiter fetches the list of all other waiters from the server, which is too slow with "
+                f"{answers.contenders:,} of them"
+            )
+        return None
+
+    def latency(one: LockCandidate) -> str | None:
+        if answers.latency_ms and one.quickest_s is not None and one.quickest_s * 1e3 > answers.latency_ms:
+            return (
+                f"acquiring and releasing a free lock takes {duration(one.quickest_s)}, but your limit is "
+                f"{answers.latency_ms:g} ms"
+            )
+        return None
+
+    return [
+        of("reach", reach), of("recipe", recipe), of("order", fair),
+        *(of(fault, survives(fault)) for fault in FAULTS if fault in answers.survive),
+        of("data centre", site), of("take-over", takeover), of("waiters", thousands), Rule("latency", latency),
+    ]  # fmt: skip
+
+
+MANY = 1000
+"""If one lock has this many waiters or more, `docs/locks.md` advises against ZooKeeper and etcd."""
+
+
+def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
+    """Return the criteria for deployments, the most important first."""
+    setup_steps = Criterion[LockCandidate]("to set up", lambda one: one.setup_steps, describe_setup)
+    turns = Criterion[LockCandidate](
+        f"holders per second, {answers.hold_ms:g} ms each", lambda one: one.turns_per_s, number, True, SAME
+    )
+    pair = Criterion[LockCandidate]("time for a free lock", lambda one: one.pair_s, duration, tolerance=SAME)
+    speed = [turns, pair] if answers.contended else [pair]
+    of_faults = f"of {len(FAULTS)} faults"
+    goes_on = Criterion[LockCandidate](
+        "works again without help",
+        lambda one: one.deployment.faults_survived,
+        lambda n: f"after {n:g} {of_faults}",
+        True,
+    )
+    keeps = Criterion[LockCandidate](
+        "loses nothing", lambda one: one.deployment.faults_without_loss, lambda n: f"after {n:g} {of_faults}", True
+    )
+    orders = {
+        "simple": [setup_steps, *speed, keeps],
+        "fast": [*speed, setup_steps, keeps],
+        "available": [goes_on, keeps, setup_steps, *speed],
+    }
+    return orders[answers.prefer]
+
+
+def describe_setup(setup_steps: float) -> str:
+    """Return ``setup_steps`` in words: "nothing", "a setting", "1 server" and so on."""
+    servers = int(setup_steps) - 1
+    return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
+
+
+def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
+    """Recommend a deployment, a mode and a TTL."""
+    choice = choose(candidates(answers, measured), rules(answers), criteria(answers))
+    best = choice.best
+    if best is None:
+        return LockAdvice(answers, measured, choice, None, None, tuple(_site_warnings(answers, None)))
+    mode = choose_mode(answers, best.pair_s, best.turns_per_s, measured.of(best.deployment.key))
+    ttl_s = best.deployment.ttl_for(answers.takeover_s)
+    warnings = (*_warnings(answers, best.deployment, mode.best), *_site_warnings(answers, best.deployment))
+    return LockAdvice(answers, measured, choice, mode, ttl_s, warnings)
+
+
+def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
+    """Return advice on surviving the loss of a data centre. ``best`` is None if no deployment suits."""
+    found: list[str] = []
+    if answers.site_loss == "continue" and answers.sites != "3":
+        found.append(
+            "to survive the loss of a data centre automatically, locks need servers at three sites; one "
+            "small server at another provider is enough for the third (--sites 3)"
+        )
+        found.append(
+            "if you have only two data centres, you have two options. One is manual failover to a "
+            "synchronous standby; for advice on that, run again with --sites 2 --site-loss stop --survive "
+            "node. The other is a separate engine in each data centre, guarding only the data there"
+        )
+    if best is None or not best.servers:
+        return found
+    if answers.site_loss == "continue":
+        found.append(
+            "spread the servers so that no data centre has a majority of them. Put a primary, its replica "
+            "and the failover manager in different data centres"
+        )
+    elif answers.sites == "2":
+        found.append(
+            "locks stop working if you lose your main data centre, the one with the primary or with most of "
+            "the servers. Before you fail over to the other data centre, make sure that the old servers are "
+            "really down. The failover may lose locks and stored values, unless you switch to a synchronous "
+            "standby"
+        )
+    return found
+
+
+def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | None) -> list[str]:
+    found: list[str] = []
+    if answers.double == "cell":
+        found.append(
+            "keep the data in a cell, holdfast's lock-protected storage, and get write access with "
+            "cell.open(lease); the cell then refuses writes from former holders of the lock"
+        )
+    if answers.double == "token":
+        found.append(
+            "send lease.token with each write, and let the storage refuse tokens lower than the highest that it has "
+            "seen"
+        )
+    if answers.double == "unguarded":
+        found.append(
+            "no lock makes unchecked writes safe: a holder that was paused for longer than its lease still "
+            "writes afterwards. Make your storage check the fencing token (lease.token), or let a single "
+            "process do all writes"
+        )
+    if best.servers and best.needs_death_detection(answers.takeover_s):
+        found.append(
+            "to free a crashed holder's lock as fast as you asked for, add ?ends_with_connection=true to the "
+            "URL; a client then also loses its locks when its connection breaks"
+        )
+    if mode is not None and mode.mode is LockingMode.BATCH:
+        found.append(
+            "with batch_s=0.005, a process may reuse the lock for 5 ms; so if N processes want the lock, "
+            "each waits for up to N × (5 ms + the time for which the lock is held)"
+        )
+    return found

@@ -1,0 +1,83 @@
+"""The verb ``holdfast console``, which serves the status as a live web page."""
+
+from __future__ import annotations
+
+import os
+import sys
+import webbrowser
+
+import click
+
+from ...errors import Unsupported
+from ...sync import Client
+from .engine_options import looking_options
+from .output import say
+from .verbs import Verb
+
+HELP = """\
+Show the status of an engine live in the browser: locks with their holders and waiters, groups, partitions, stores and
+failovers. Ctrl-C ends it.
+
+\b
+  holdfast console
+  holdfast console --store sessions              # also show the nodes of this store
+  holdfast console --changes                     # allow users with the token to evict holders and drain nodes
+  HOLDFAST_CONSOLE_TOKEN=… holdfast console --listen 0.0.0.0
+
+By default the console changes nothing, and only this machine can reach it. If other machines can reach it, or if --name
+or HOLDFAST_CONSOLE_TOKEN is set, every request needs the token. The connection is not encrypted, so put a proxy with
+TLS in front of it, or forward the port by ssh.
+"""
+
+
+@click.command("console", cls=Verb, help=HELP)
+@click.option(
+    "--listen", "where", default="", metavar="[HOST][:PORT]", help="Listen on this address.  [default: 127.0.0.1:8642]"
+)
+@click.option(
+    "--name",
+    "names",
+    multiple=True,
+    metavar="HOST",
+    help="Also accept browser requests that reach the console under this host name. Repeatable.",
+)
+@click.option("--store", "stores", multiple=True, metavar="NAME", help="Show the nodes of this store. Repeatable.")
+@click.option(
+    "--changes",
+    is_flag=True,
+    help=(
+        "Let users make changes from the page: evict a lock's holder, or move all data off a node of a "
+        "store. They need the console's access token for this."
+    ),
+)
+@click.option("--probe", is_flag=True, help="Acquire a test lock each second, and show how long that takes.")
+@click.option("--browser/--no-browser", default=True, help="Open the page in a browser, if this machine has a desktop.")
+@looking_options
+def command(
+    client: Client,
+    where: str,
+    names: tuple[str, ...],
+    stores: tuple[str, ...],
+    changes: bool,
+    probe: bool,
+    browser: bool,
+) -> None:
+    try:
+        from ..console.app import ConsoleSettings
+        from ..console.serve import TOKEN, has_desktop, listen, serve
+    except ModuleNotFoundError as missing:
+        raise Unsupported(
+            f"the console needs {missing.name}, which is not installed: pip install 'holdfast[console]'"
+        ) from None
+    url = click.get_current_context().params.get("engine")
+    engine = str(url) if url else "the embedded engine"
+    settings = ConsoleSettings(engine=engine, changes=changes, names=names, stores=stores, probe=probe)
+    listening = listen(where, settings)
+    if listening.settings.token and not os.environ.get(TOKEN):
+        purpose = "see the console" if listening.settings.closed else "make changes"
+        say(f"to {purpose}, enter this token in the browser: {listening.settings.token}")
+    click.echo(listening.url)
+    sys.stdout.flush()
+    if browser and has_desktop():  # without a desktop, a text browser could open in the terminal
+        webbrowser.open(listening.url)
+    serve(client, listening)

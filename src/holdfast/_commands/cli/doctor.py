@@ -1,0 +1,158 @@
+"""The verb ``holdfast doctor``, which checks whether an engine's settings are safe for locks."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+
+import click
+
+from ..._util.secret_url import SecretUrl
+from ...contract import Engine
+from ...doctor import TIMEOUT_S, WATCH_S, examine
+from ...doctor.findings import SEVERITIES, Finding
+from ...engines import engine_for, target_or_default
+from ...errors import Misuse
+from .doctor_output import as_document, print_report
+from .engine_options import look_only, name_engine
+from .output import UNSAFE
+from .parameters import URL, DurationType, as_duration, list_option
+from .verbs import Verb
+
+HELP = """\
+Check whether an engine is set up safely for locks. Say what is unsafe, why, and what to change.
+
+\b
+  holdfast doctor redis://localhost
+  holdfast doctor --all                              # HOLDFAST_URL, or the embedded engine; also shows what is fine
+  holdfast doctor redis://cache --strict --accept replicas       # for CI: exit code 78 unless everything is fine
+  holdfast doctor etcd://h1,h2,h3 --store sessions   # also the servers that keep the data of this store
+  holdfast doctor etcd://h1,h2,h3 --ttl 5 --json | jq '.findings[] | select(.severity == "unsafe")'
+
+The doctor also measures round trips, clocks and the pauses of this machine, and suggests a ttl_s. It only reads and
+changes nothing. docs/doctor.md explains all findings.
+"""
+
+
+@click.command("doctor", cls=Verb, help=HELP)
+@click.argument("url", type=URL, required=False)
+@click.option(
+    "--namespace",
+    default="",
+    envvar="HOLDFAST_NAMESPACE",
+    metavar="NAME",
+    help="The namespace that your programs use for their locks.",
+)
+@click.option(
+    "--ttl",
+    "ttl_s",
+    type=DurationType(most=365 * 86400, above_zero=True),
+    metavar="TIME",
+    help=(
+        "The lease length (TTL) that your programs use. It is checked against the measured network delays "
+        "and process stalls."
+    ),
+)
+@click.option(
+    "--for",
+    "watch_s",
+    type=DurationType(0.01, 3600),
+    default=as_duration(WATCH_S),
+    show_default=True,
+    metavar="TIME",
+    help="Spend TIME watching for scheduling stalls: moments in which this machine does not let a process run.",
+)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=DurationType(0.1, 600),
+    default=as_duration(TIMEOUT_S),
+    show_default=True,
+    metavar="TIME",
+    help="Wait at most TIME for each reply of the engine.",
+)
+@click.option(
+    "--store",
+    "stores",
+    multiple=True,
+    metavar="NAME",
+    help=(
+        "Also check the nodes of the store NAME, which was created on this engine with `holdfast store "
+        "create`. Repeatable."
+    ),
+)
+@list_option(
+    "--accept",
+    metavar="CHECK,…",
+    help="Do not let the named checks affect the exit code. Problems that they find are still shown, as notes.",
+)
+@click.option(
+    "--strict",
+    is_flag=True,
+    help=(
+        "Exit with code 78 if any finding is unsafe, risky or unknown. By default, only unsafe findings cause this "
+        "exit code."
+    ),
+)
+@click.option(
+    "--all", "everything", is_flag=True, help="Also show the checks that passed, and the configuration of each server."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
+def command(
+    url: SecretUrl | None,
+    namespace: str,
+    ttl_s: float | None,
+    watch_s: float,
+    timeout_s: float,
+    stores: tuple[str, ...],
+    accept: list[str] | None,
+    strict: bool,
+    everything: bool,
+    as_json: bool,
+) -> None:
+    target: SecretUrl = target_or_default(url)
+    engine = engine_for(target, namespace)
+    name_engine(target, engine.capabilities.scope)
+    look_only(engine)
+    report = examine(engine, ttl_s=ttl_s, timeout_s=timeout_s, watch_s=watch_s)
+    found = [*report.findings, *judge_stores(engine, stores)]
+    report = replace(report, findings=accepted(found, accept or ()))
+    if as_json:
+        click.echo(json.dumps(as_document(report, str(target)), indent=2))
+    else:
+        print_report(report, everything)
+    bad = ("unsafe", "risky", "unknown") if strict else ("unsafe",)
+    if any(finding.severity in bad for finding in report.findings):
+        sys.exit(UNSAFE)
+
+
+def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
+    """Check the nodes of the stores called ``names``, and return all findings. Nothing is modified."""
+    if not names:
+        return []
+    from ...store.client.admin import StoreAdmin
+    from ...store.client.checks import judge
+    from ...sync import Client
+
+    with Client(engine) as client:
+        return [
+            finding for name in dict.fromkeys(names) for finding in judge(StoreAdmin(client, name).status(passive=True))
+        ]
+
+
+def accepted(findings: Sequence[Finding], checks: Sequence[str]) -> list[Finding]:
+    """Return the findings, with those named by ``--accept`` lowered to notes. Raises `Misuse` for an unknown name."""
+    known = sorted({finding.check for finding in findings})
+    if missing := set(checks).difference(known):
+        raise Misuse(f"--accept: no check is called {', '.join(sorted(missing))}; the checks are {', '.join(known)}")
+    return sorted(
+        (
+            replace(finding, severity="note", what=f"{finding.what} (accepted)")
+            if finding.check in checks and finding.severity in ("unsafe", "risky", "unknown")
+            else finding
+            for finding in findings
+        ),
+        key=lambda finding: SEVERITIES.index(finding.severity),
+    )

@@ -1,0 +1,344 @@
+"""``holdfast each``: a command for each line of input, on any number of machines."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+import logging
+import math
+import os
+import sys
+from functools import partial
+from typing import IO
+
+import click
+
+from ..._util.numbers import count
+from ...engines.sqlite.compaction import compact
+from ...engines.sqlite.engine import SqliteEngine
+from ...errors import Misuse
+from ...sync import Client
+from ..jobs.command import JobCommand
+from ..jobs.dry_run import planned_commands
+from ..jobs.job_input import JobInput
+from ..jobs.member import JobMember
+from ..jobs.printing import Aside, OutputPrinter, allow_files
+from ..jobs.reading import start_reading
+from ..jobs.records import MAX_PARTITIONS, PARTITIONS, JobRecords
+from ..jobs.report import JobSettings
+from ..jobs.results import completions, dead_letters
+from ..processes.cpus import usable_cpus
+from ..processes.signals import ENDING, handling
+from ..processes.supervisor import SUPERVISOR
+from .each_output import (
+    job_exit_code,
+    print_commands,
+    print_in_order,
+    print_records,
+    print_summary,
+    progress,
+    warn_of_braces,
+)
+from .engine_options import Options, engine_options, ttl_option
+from .output import say
+from .parameters import CMD, DURATION, DurationType
+from .streams import has_input, is_terminal
+from .verbs import Verb
+
+WAIT_S = 60.0
+"""How long to wait for another process to fill an empty job, if stdin is /dev/null."""
+
+HELP = """\
+Run CMD once for each line of input. All processes that run the same JOB share the work.
+
+\b
+  find . -name '*.wav' | holdfast each encode -- flac -s {}
+  holdfast each thumbs --input files.txt --workers 4 --batch 50 -- ./thumbs.sh {}
+  holdfast each encode -- flac -s {}           # on another machine: join in, no input needed
+  holdfast each encode --results               # print what was recorded; --dead prints what failed for good
+
+Start this in as many processes and on as many machines as you like, at any time. Each process owns a share of the
+items. When a process joins, ends or dies, only a part of the items changes its owner.
+
+An item is a line of input; empty lines are ignored. With --null, an item ends at a NUL byte, as find -print0 writes it.
+Work begins while the input is still written. A line that is given twice is run twice. But if several processes are
+given the same list, its items are run only once. Input from a terminal is not read: such a process waits for another
+one that brings items, and helps it.
+
+An argument {} is replaced by the item. No shell is involved, so spaces and quotes are safe. In the code of a shell, as
+in sh -c 'gzip {}', the item becomes a quoted variable, or is refused: it is never read as code. With --batch N, {} is
+replaced by up to N items, as xargs does; if a batch fails, its items are tried again one by one. CMD gets an empty
+input, and a fencing token in HOLDFAST_TOKEN.
+
+Completions are recorded on the engine. If a process dies, others take over its items. If all processes are killed, the
+same command line continues where they stopped. CMD runs AT LEAST ONCE for each item: an item is run again if its
+process crashed or lost the engine while CMD was running. EXACTLY ONE completion is recorded for each item: a process
+that was paused until its lease expired cannot record a late result. If you run a finished job again, only new lines are
+run; with --again, all lines are.
+
+An item that fails is tried again (see --retry), and so is one that takes longer than --timeout. If the item still
+fails, the job stops, and the next run tries the item again. With --keep-going, the item goes on the dead-letter list
+instead, and the job goes on. --dead prints that list, and --retry-dead runs its items again.
+
+\b
+Exit codes: 0 all items are done; 1 an item failed; 126 CMD cannot be executed; 127 CMD not found;
+130 ended by Ctrl-C; 143 ended by SIGTERM.
+"""
+
+
+class EachVerb(Verb):
+    """Refuses ``holdfast each -- rm {}``, which would take ``rm`` as JOB and run each line as a command."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        before_cmd = args[: args.index("--")] if "--" in args else args
+        rest = super().parse_args(ctx, args)
+        job, cmd = ctx.params.get("job"), ctx.params.get("cmd")
+        if cmd and (ctx.params.get("placeholder") or "{}") in cmd[0] and job not in before_cmd:
+            raise click.UsageError(
+                "the name of the job is missing; put it before the --, for example: holdfast each my-job -- "
+                f"{job} {cmd[0]}",
+                ctx,
+            )
+        return rest
+
+
+def only_looks(options: Options) -> bool:
+    """Return whether ``options`` ask to inspect or delete a job, rather than to run it."""
+    return options["dry_run"] or options["delete"] or (not options["cmd"] and (options["results"] or options["dead"]))
+
+
+@click.command("each", cls=EachVerb, help=HELP)
+@click.argument("job")
+@click.argument("cmd", nargs=-1, type=CMD)
+@click.option(
+    "--workers",
+    "-w",
+    "-j",
+    "-P",
+    type=click.IntRange(1, 1024),
+    metavar="N",
+    help="Run N commands at once in this process.  [default: the number of CPUs that it may use]",
+)
+@click.option(
+    "--batch",
+    "-n",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Pass up to N items to each run of CMD.",
+)
+@click.option(
+    "--replace", "-I", "placeholder", metavar="STR", help="Replace STR in CMD by the item, and leave {} as it is."
+)
+@click.option(
+    "--partitions",
+    type=click.IntRange(1, MAX_PARTITIONS),
+    metavar="N",
+    help=(
+        "Divide the items of a new job into N partitions. Choose N so that each process gets several.  [default: "
+        f"{PARTITIONS}]"
+    ),
+)
+@ttl_option
+@click.option(
+    "--retry",
+    type=click.IntRange(0),
+    default=2,
+    show_default=True,
+    metavar="N",
+    help="If an item fails, try it up to N more times.",
+)
+@click.option(
+    "--timeout",
+    type=DurationType(above_zero=True),
+    metavar="TIME",
+    help="Stop CMD if it runs longer than TIME (90, 90s, 5m), and count it as failed.",
+)
+@click.option(
+    "--keep-going",
+    "-k",
+    is_flag=True,
+    help="Go on after an item has failed for good, as make -k does, instead of stopping the job.",
+)
+@click.option("--retry-dead", is_flag=True, help="Retry the items that have failed for good (the dead-letter list).")
+@click.option(
+    "--again",
+    is_flag=True,
+    help="Run a finished job again from the start: delete its recorded results, and run all lines of the input.",
+)
+@click.option(
+    "--input", "source", type=click.File("rb"), metavar="FILE", help="Read the items from FILE instead of stdin."
+)
+@click.option(
+    "--null",
+    "-0",
+    is_flag=True,
+    help="Input items are separated by NUL bytes instead of newlines, as in the output of find -print0.",
+)
+@click.option(
+    "--wait",
+    type=DURATION,
+    metavar="TIME",
+    help=(
+        "If the job has no items yet or has finished, wait up to TIME for another process to add items. By "
+        "default, do not wait if the job has finished. The default for an empty job depends on stdin: "
+        "forever for a terminal, 1m for /dev/null, no wait for a pipe or file."
+    ),
+)
+@click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")
+@click.option(
+    "--keep-order",
+    is_flag=True,
+    help=("Start the items and print their output in the order of the input. Also works with --results."),
+)
+@click.option(
+    "--ungroup",
+    "-u",
+    is_flag=True,
+    help="Print the output of CMD at once, even if lines of several CMDs mix, and also that of failed tries.",
+)
+@click.option(
+    "--collect",
+    is_flag=True,
+    help=(
+        "Record the output of CMD, up to 4 KiB for each item. With --batch, CMD must print one line for each "
+        "item, in the order of the items."
+    ),
+)
+@click.option(
+    "--results",
+    is_flag=True,
+    help=(
+        "Print the result of each finished item as a line of JSON. If you also give CMD, the job runs first, "
+        "and the output of CMD is recorded as with --collect."
+    ),
+)
+@click.option(
+    "--dead", is_flag=True, help="Print a line of JSON for each item that has failed for good (the dead-letter list)."
+)
+@click.option("--delete", is_flag=True, help="Delete the job with all its records, to free their space.")
+@click.option("--json", "as_json", is_flag=True, help="Print the summary as JSON on stdout.")
+@partial(engine_options, only_looks=only_looks)
+def command(
+    client: Client,
+    job: str,
+    cmd: tuple[str, ...],
+    workers: int | None,
+    batch: int,
+    placeholder: str | None,
+    partitions: int | None,
+    ttl: float | None,
+    retry: int,
+    timeout: float | None,
+    keep_going: bool,
+    retry_dead: bool,
+    again: bool,
+    source: IO[bytes] | None,
+    null: bool,
+    wait: float | None,
+    dry_run: bool,
+    keep_order: bool,
+    ungroup: bool,
+    collect: bool,
+    results: bool,
+    dead: bool,
+    delete: bool,
+    as_json: bool,
+) -> None:
+    if results + dead + as_json + dry_run + delete > 1:
+        raise Misuse(
+            "--results, --dead, --json, --dry-run and --delete print different things on stdout: give only one of them"
+        )
+    if keep_order and ungroup:
+        raise Misuse("--keep-order holds output back, and --ungroup prints it at once: give one of them, not both")
+    if keep_order and batch > 1 and not (collect or results):
+        raise Misuse(
+            "--keep-order cannot order the output of batches, because a batch mixes items from all over the "
+            "input: leave --batch out, or add --results to print each item's result separately, in input "
+            "order"
+        )
+    # An outage would log a warning for each partition's lease.
+    logging.getLogger("holdfast").setLevel(logging.ERROR)
+    records = JobRecords(client, job, ttl)
+    if delete:
+        delete_job(records, cmd)
+        return
+    output = completions(records) if results else dead_letters(records) if dead else iter(())
+    if not cmd and (results or dead):
+        if keep_order:
+            print_in_order(output, read_input(source, null)[0])
+        else:
+            print_records(output)
+        return
+    if placeholder is None:
+        warn_of_braces(cmd)
+    run = JobCommand(cmd, batch, collect or results, timeout, "{}" if placeholder is None else placeholder)
+    workers = workers or usable_cpus()
+    run.check()  # Check the command first, because reading the input may take a long time.
+    items, wait_s = read_input(source, null)
+    settings = JobSettings(
+        workers=workers,
+        partitions=partitions,
+        retry=retry,
+        keep_going=keep_going,
+        again=again,
+        retry_dead=retry_dead,
+        wait_s=wait_s if wait is None else wait,
+        wait_finished=wait is not None,
+    )
+    with contextlib.closing(items):
+        if dry_run:
+            items.wait_until_complete(math.inf)
+            print_commands(planned_commands(records, run, settings, items))
+            return
+        with progress() as (show, aside):
+            printer = choose_printer(workers, run.collect, keep_order, ungroup, aside)
+            member = JobMember(records, run, settings, items, tell=say, show=show, printer=printer)
+            with (
+                SUPERVISOR.in_charge(client, is_single=False),
+                handling(ENDING, lambda signum, frame: member.interrupt(signum)),
+            ):
+                summary = member.run()
+        if as_json:
+            click.echo(json.dumps(dataclasses.asdict(summary)))
+        else:
+            print_summary(summary)
+        print_records(output, items if keep_order else None)
+    sys.exit(job_exit_code(summary))
+
+
+def choose_printer(
+    workers: int, collect: bool, keep_order: bool, ungroup: bool, aside: Aside | None
+) -> OutputPrinter | None:
+    """Return the printer of the commands' output, or None if they write straight to stdout and stderr."""
+    keep_order = keep_order and not collect
+    # A person who watches a single command wants its output at once. A file or a pipe must get no failed tries.
+    if ungroup or (workers == 1 and not keep_order and (collect or is_terminal(sys.stdout))):
+        return None
+    allow_files(workers)
+    return OutputPrinter(aside, keeps_order=keep_order)
+
+
+def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
+    """Delete the job and its records. Raises `Misuse` if it has members, or if ``cmd`` is given."""
+    if cmd:
+        raise Misuse("--delete deletes the job and runs nothing: leave CMD out")
+    items = records.delete_unused()
+    engine = records.client.session.engine
+    if isinstance(engine, SqliteEngine):
+        compact(engine.path)
+    say(f"{records.job}: deleted the job and its {count(items, 'item')}")
+
+
+def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
+    """Start to read ``source`` or stdin. Return the items, and the default of ``--wait`` for that kind of input."""
+    if source is not None:
+        return start_reading(source, say, null=null), 0.0
+    if not has_input():
+        return JobInput(), math.inf
+    with contextlib.suppress(OSError):  # sys.stdin may have been replaced by an object without a file descriptor
+        if os.path.samestat(os.fstat(sys.stdin.fileno()), os.stat(os.devnull)):
+            return JobInput(), WAIT_S
+    return start_reading(sys.stdin.buffer, say, null=null), 0.0

@@ -1,0 +1,167 @@
+"""What ``holdfast each`` itself prints: warnings, the progress bar, the summary, results and planned commands."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import re
+import shlex
+from collections.abc import Callable, Generator, Iterator
+from typing import Any
+
+import click
+
+from ..._util.numbers import count
+from ...errors import Misuse
+from ..jobs.items import identity, quoted
+from ..jobs.job_input import JobInput
+from ..jobs.printing import Aside
+from ..jobs.report import JobProgress, JobSummary
+from .output import printable, say
+from .progress import BarKeeper, progress_bar
+
+GNU_PARALLEL_SYNTAX = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
+
+LITERAL_BRACES = re.compile(r"""[\0 ]-(?:exec|ok)(?:dir)?[\0 ].*\{\}|\bxargs\b.*-I.?\{\}|["']\s*:\s*\{\}""")
+"""A ``{}`` that seems to belong to find, xargs or JSON, in arguments that are joined by NUL."""
+
+
+def warn_of_braces(cmd: tuple[str, ...]) -> None:
+    """Warn of placeholders that probably do not mean what the user thinks."""
+    if LITERAL_BRACES.search("\0".join(cmd)):
+        say(
+            "every {} in CMD becomes the item, also one that is meant for find, xargs or JSON: to keep it, choose "
+            "another placeholder, as in -I %; -I {} turns this warning off"
+        )
+    if found := next(filter(None, map(GNU_PARALLEL_SYNTAX.search, cmd)), None):
+        hint = (
+            "give the items on stdin"
+            if ":" in found[0]
+            else (
+                "use a shell to edit file names instead; this example removes the extension: "
+                """sh -c 'f={}; echo "${f%.*}"'"""
+            )
+        )
+        say(
+            f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
+            f"unchanged; {hint}"
+        )
+
+
+@contextlib.contextmanager
+def progress() -> Generator[tuple[Callable[[JobProgress], None] | None, Aside | None]]:
+    """Show a progress bar, and yield the functions that update it and move it aside; None without a terminal."""
+    with progress_bar("joining", redraws=False) as bar:
+        if bar is None:
+            yield None, None
+            return
+
+        def show(seen: JobProgress) -> None:
+            task, over = bar.tasks[0], seen.done + seen.failed
+            if task.total is None:  # Earlier items do not count for the speed. `reset` would also draw.
+                task.completed, task.start_time = over, bar.get_time()
+            bar.update(task.id, total=seen.items, completed=over, description=described(seen, task.speed))
+
+        with contextlib.closing(BarKeeper(bar)) as keeper:
+            yield show, keeper.aside
+
+
+def described(seen: JobProgress, per_s: float | None) -> str:
+    rate = "" if per_s is None else f"{per_s:,.0f}/s, " if per_s >= 10 else f"{per_s:.1f}/s, "
+    failed = f", {seen.failed} failed" if seen.failed else ""
+    return f"{rate}{seen.running} running here{failed}"
+
+
+def print_summary(summary: JobSummary) -> None:
+    """Print the summary on stderr, since stdout belongs to the command."""
+    if summary.status == "nothing to do":
+        say(f"{summary.job}: nothing to do: the input is empty, and no other process has added items to the job")
+        return
+    if summary.status == "finished before" and summary.why:
+        say(f"{summary.job}: {summary.why}")
+    outcomes = {
+        "stopped": "stopped, since an item failed in another process that runs this job",
+        "failed": f"stopped, since {'an item failed' if summary.failures else 'the output of a command was lost'}",
+    }
+    rate = f", {summary.items_per_s:,.0f} items/s" if summary.items_per_s >= 1 else ""
+    say(f"{summary.job}: {outcomes.get(summary.status, summary.status)} ({summary.seconds:.1f} s{rate})")
+    counts = {
+        "items": summary.items,
+        "done here": summary.done,
+        "by others": summary.done_by_others,
+        "before": summary.done_before,
+        "taken over": summary.taken_over,
+        "refused": summary.refused,
+        "failed": summary.failed,
+    }
+    click.echo("  " + " · ".join(f"{name} {number}" for name, number in counts.items()), err=True)
+    for failure in summary.failures:
+        click.echo(f"  failed: {printable(shown(failure))}", err=True)
+    if summary.failed > len(summary.failures):
+        click.echo(
+            f"  … and {summary.failed - len(summary.failures)} more failed items; run with --dead to print "
+            "them all (the dead-letter list)",
+            err=True,
+        )
+    if summary.dead and summary.failed:
+        click.echo("  to try the failed items again, run with --retry-dead", err=True)
+    if summary.dead > summary.failed:
+        unlisted = count(summary.dead - summary.failed, "item that failed before is", "items that failed before are")
+        click.echo(
+            f"  {unlisted} not in the input any more; this run does not count such items as failed",
+            err=True,
+        )
+    if summary.cut:
+        click.echo(
+            f"  {count(summary.cut, 'output was', 'outputs were')} cut at 4 KiB; run with --results to see "
+            "which items are affected",
+            err=True,
+        )
+
+
+def shown(failure: dict[str, Any]) -> str:
+    nth = f" (occurrence {failure['occurrence']})" if failure["occurrence"] > 1 else ""
+    note = f": {failure['note']}" if "note" in failure else ""
+    tries = count(failure["attempts"], "try", "tries")
+    return f"{quoted(failure['item'])}{nth}, exit code {failure['code']} after {tries}{note}"
+
+
+def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = None) -> None:
+    """Print each record as a line of JSON, in the order of the input ``order`` if that is given."""
+    if order is None:
+        for one in records:
+            click.echo(json.dumps(one))
+        return
+    texts = ((identity(os.fsencode(one["item"]), one["occurrence"]).hex(), json.dumps(one)) for one in records)
+    for text in order.sorted(texts):
+        click.echo(text)
+
+
+def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:
+    """Read all of ``items``, and print the records in their order. Raises `Misuse` if there are no items."""
+    with contextlib.closing(items):
+        items.wait_until_complete(math.inf)
+        if not items:
+            raise Misuse(
+                "--keep-order needs the job's input in order to print the results in the same order: pass it "
+                "with --input FILE"
+            )
+        print_records(records, items)
+
+
+def print_commands(commands: Iterator[list[bytes]]) -> None:
+    """Print command lines, quoted for a shell, and how many there are."""
+    printed = 0
+    for arguments in commands:
+        click.echo(os.fsencode(shlex.join(map(os.fsdecode, arguments))))
+        printed += 1
+    say(f"{count(printed, 'command')} printed, but none was run because of --dry-run")
+
+
+def job_exit_code(summary: JobSummary) -> int:
+    if summary.signal:
+        return 128 + summary.signal
+    is_good = not summary.failed and not summary.without_output and summary.status not in ("failed", "stopped")
+    return 0 if is_good else 1

@@ -1,0 +1,107 @@
+"""The options that connect a subcommand to its engine."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import click
+
+from ..._util.secret_url import SecretUrl
+from .output import say
+from .parameters import DURATION, URL, DurationType
+
+ENGINE_HELP = (
+    "The URL of the engine, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
+    "read the URL from a file or an environment variable.  [default: HOLDFAST_URL, or a local SQLite file]"
+)
+NAMESPACE_HELP = (
+    "Keep locks and jobs in this namespace, apart from other applications on the same engine.  [default: "
+    "HOLDFAST_NAMESPACE, or none]"
+)
+PATIENCE_HELP = "Give up if the engine has not answered a request for TIME.  [default: HOLDFAST_PATIENCE, or 5s]"
+TTL_HELP = (
+    "Let others take over if this process has not renewed its lease for TIME, such as 90, 90s or 5m.  "
+    "[default: 15s; on ZooKeeper, the session timeout]"
+)
+
+
+Options = Mapping[str, Any]
+"""The values of a command's options, and of its arguments, by their names in Python."""
+
+
+def engine_options(
+    command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
+) -> Callable[..., Any]:
+    """Add the engine's options to a command, and pass it a connected ``client``.
+
+    If ``only_looks`` is true of the command's options, a missing SQLite file is not created.
+    """
+
+    @click.option("--engine", type=URL, help=ENGINE_HELP)
+    @click.option("--namespace", default="", envvar="HOLDFAST_NAMESPACE", metavar="NAME", help=NAMESPACE_HELP)
+    @click.option(
+        "--patience",
+        type=DurationType(most=86400.0, above_zero=True),
+        default=5.0,
+        envvar="HOLDFAST_PATIENCE",
+        metavar="TIME",
+        help=PATIENCE_HELP,
+    )
+    @functools.wraps(command)
+    def with_client(*args: Any, engine: SecretUrl | None, namespace: str, patience: float, **options: Any) -> Any:
+        if options.get("map") is not None:
+            # With --node, the command needs no engine.
+            return command(*args, client=None, **options)
+        # Subcommands that need no engine start faster without these imports.
+        from ...engines import resolve, target_or_default
+        from ...sync import Client
+
+        url = target_or_default(engine)
+        # An engine in memory is refused, since its locks would hold within this process only.
+        found: Any = resolve(url, namespace, "machine")
+        if not options.get("quiet"):
+            name_engine(url, found.capabilities.scope)
+        if only_looks(options):
+            look_only(found)
+        with Client(found, patience_s=patience) as client:
+            return command(*args, client=client, **options)
+
+    return with_client
+
+
+def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Like `engine_options`, for a command that only reads."""
+    # `holdfast console --probe` acquires a lock to measure latency, so it needs to write to the database.
+    return engine_options(command, only_looks=lambda options: not options.get("probe"))
+
+
+def ttl_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--ttl`` to a command."""
+    return click.option("--ttl", type=DURATION, metavar="TIME", help=TTL_HELP)(command)
+
+
+def look_only(engine: Any) -> None:
+    """Keep a SQLite engine from creating its file. If that is missing, say so, because the path may be mistyped."""
+    if engine.capabilities.engine == "sqlite":
+        engine.creates = False
+    if lacks_file(engine):
+        say(f"there is no file {engine.path}: either no lock was ever taken there, or the path is wrong")
+
+
+def lacks_file(engine: Any) -> bool:
+    if engine.capabilities.engine != "sqlite":
+        return False
+    from ...engines.sqlite.file import is_missing
+
+    return is_missing(engine.path)
+
+
+def name_engine(url: str, scope: str) -> None:
+    """Tell the user which engine is in use, and its scope."""
+    if url == "sqlite://":
+        from ...engines.sqlite.engine import default_scope, default_url
+
+        url, scope = default_url(), default_scope()
+    say(f"{SecretUrl(url)} ({scope})")

@@ -1,0 +1,90 @@
+"""The verb ``holdfast evict``, which takes locks away from processes that hang."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from ...model import ClaimView
+from ...sync import Client
+from ..status.evict import TIMEOUT_S, evict, find_claims
+from .engine_options import looking_options
+from .output import printable, say
+from .parameters import DURATION
+from .verbs import Verb
+
+HELP = """\
+Take the lock NAME away from the process that holds it. This helps if the process hangs, but still renews its lease.
+
+\b
+  holdfast evict nightly
+  holdfast evict catalog --kind rwlock --token 1795487048451894
+  holdfast evict nightly --all                   # also remove the processes that wait; they queue again
+
+`holdfast run`, `lead` and `each` first get --timeout to stop their commands. Any other holder loses the lock at once,
+and learns of it when it renews its lease. Until then it may still act, and is refused only by cells and by other
+resources that check fencing tokens.
+
+\b
+Exit code: 1 if nobody holds the lock.
+"""
+
+KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partition")
+"""The usual kinds of turnstiles, which `holdfast status` shows before the name."""
+
+
+@click.command("evict", cls=Verb, help=HELP)
+@click.argument("name")
+@click.option(
+    "--kind",
+    default="lock",
+    show_default=True,
+    help=(
+        "The kind of object that NAME refers to, as `holdfast status` shows it. The usual kinds are: "
+        f"{', '.join(KINDS)}."
+    ),
+)
+@click.option(
+    "--token", type=int, help="Evict only the holder or waiter with this token, which `holdfast status` shows."
+)
+@click.option(
+    "--all",
+    "include_waiting",
+    is_flag=True,
+    help=(
+        "Evict the processes that wait for NAME as well as those that hold it. Waiting processes that are still "
+        "running will queue again."
+    ),
+)
+@click.option(
+    "--timeout",
+    type=DURATION,
+    default=f"{TIMEOUT_S:g}s",
+    show_default=True,
+    metavar="TIME",
+    help="Wait at most TIME for the holder to stop its commands. With 0, evict it at once.",
+)
+@looking_options
+def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool, timeout: float) -> None:
+    chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
+    if kind == "lock" and client.capabilities.weighted and not (token and chosen):
+        # `holdfast run --shared` and `holdfast run -n` hold a second lock, shared:NAME. If that lock has holders, evict
+        # them instead: the holder of lock:NAME is only waiting for them to finish. With --all, evict from both locks.
+        sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
+        chosen = sharing + chosen if include_waiting else sharing or chosen
+    if not chosen:
+        say(f"nobody holds {kind}:{name}" + (f" with token {token}" if token else "") + hint(name))
+        sys.exit(1)
+    evicted: list[ClaimView] = []
+    try:
+        evicted.extend(evict(client, chosen, timeout))
+    finally:  # print only after evicting, so that an output error cannot stop the evictions halfway
+        for claim in evicted:
+            click.echo(f"evicted {printable(claim.owner)} (token {claim.token})")
+
+
+def hint(name: str) -> str:
+    """Return advice for a user who typed ``election:nightly`` for ``nightly --kind election``, or else ""."""
+    kind, colon, rest = name.partition(":")
+    return f"; for {name}, write: holdfast evict {rest} --kind {kind}" if colon and kind in KINDS else ""

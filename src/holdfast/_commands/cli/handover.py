@@ -1,0 +1,64 @@
+"""The verb ``holdfast handover``, which asks a leader to resign in favour of another machine."""
+
+from __future__ import annotations
+
+import click
+
+from ...errors import Unavailable
+from ...sync import Client
+from .engine_options import lacks_file, looking_options
+from .output import NOT_ACQUIRED, printable
+from .parameters import DURATION
+from .verbs import Verb
+
+HELP = f"""\
+Let another machine lead NAME, for example before the present leader is repaired or gets a new version.
+
+\b
+  holdfast handover scheduler
+  holdfast handover scheduler --to db-2 --for 1h       # and keep the present leader from leading for an hour
+
+The present leader stops its command and confirms that, and only then the next one starts: nothing runs twice. This
+works with `holdfast lead`, and with programs that use on_hand_over(). It can be run on any machine. If no other machine
+stands by, the leader goes on, and this command waits for one.
+
+\b
+Exit codes: 0 another machine leads now, or the one that --to names; {NOT_ACQUIRED} it does not after --timeout. The
+request is withdrawn then, but a leader that is stopping its command still hands over.
+"""
+
+
+@click.command("handover", cls=Verb, help=HELP)
+@click.argument("name")
+@click.option(
+    "--to",
+    metavar="HOST",
+    help=(
+        "The machine that should become the next leader. Give its host name, or host:pid as `holdfast status` shows it."
+    ),
+)
+@click.option(
+    "--for",
+    "stay_out",
+    type=DURATION,
+    default="0s",
+    metavar="TIME",
+    help="Keep the current leader from being elected again until TIME has passed.",
+)
+@click.option(
+    "--timeout",
+    type=DURATION,
+    default="1m",
+    show_default=True,
+    metavar="TIME",
+    help="Wait at most TIME for the new leader to take over.",
+)
+@looking_options
+def command(client: Client, name: str, to: str | None, stay_out: float, timeout: float) -> None:
+    if lacks_file(client.session.engine):
+        raise Unavailable(
+            f"cannot find the leader of the election {name}, because the SQLite file for its locks does not "
+            "exist: give --engine the URL that the leader uses"
+        )
+    leader = client.election(name).hand_over(to, stay_out_s=stay_out, timeout_s=timeout)
+    click.echo(f"{printable(leader.owner)} leads {printable(name)} (token {leader.token})")

@@ -1,0 +1,64 @@
+"""What ``holdfast place`` and ``holdfast plan`` share: keys from stdin, and the options of a placement."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from io import BufferedReader
+from typing import Any, cast
+
+import click
+
+from ..._util.text_input import checked_blocks, input_blocks
+from ...errors import Misuse
+from .output import printable, say
+from .streams import has_input, is_terminal
+
+
+def stdin_keys() -> Iterator[list[bytes]]:
+    """Yield lists of the keys on stdin, unless it is a terminal. Skip empty lines, and warn of doubtful ones."""
+    if has_input():
+        yield from checked_blocks(input_blocks(cast(BufferedReader, sys.stdin.buffer)), "key", say)
+
+
+def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--algorithm``, ``--points`` and ``--hash``, which override the nodes file."""
+    for option in (
+        click.option(
+            "--hash",
+            metavar="NAME",
+            help="Hash keys with this function: xxh64, xxh3_64, md5, sha1, sha256, …  [default: xxh64]",
+        ),
+        click.option(
+            "--points",
+            type=int,
+            metavar="N",
+            help="Give a node of weight 1 this many points (virtual nodes) on the hash ring.  [default: 160]",
+        ),
+        click.option(
+            "--algorithm",
+            metavar="NAME",
+            help=(
+                "The name of the consistent-hashing algorithm that assigns keys to nodes, such as 'ring', "
+                "'rendezvous', 'jump', 'maglev' or 'choose' (a variant of 'jump').  [default: ring]"
+            ),
+        ),
+    ):
+        command = option(command)
+    return command
+
+
+def check_separators(names: Iterable[str]) -> None:
+    """Raise `Misuse` if a name has a tab or a newline, which would break the output."""
+    for name in names:
+        if "\t" in name or "\n" in name:
+            raise Misuse(
+                f"the name {name!r} contains a tab or a newline, which would break the tab-separated output: use --json"
+            )
+
+
+def for_output(texts: Iterable[bytes]) -> list[bytes]:
+    """Return keys or names for stdout. For a terminal, control characters are replaced and passwords hidden."""
+    if is_terminal(sys.stdout):
+        return [printable(text.decode(errors="replace")).encode() for text in texts]
+    return list(texts)

@@ -1,0 +1,161 @@
+"""The verb ``holdfast lead``, which keeps a command running on exactly one machine."""
+
+from __future__ import annotations
+
+import sys
+from typing import Literal
+
+import click
+
+from ...sync import Client
+from ..leadership.policy import RestartPolicy
+from ..leadership.runner import LeaderRunner
+from .engine_options import engine_options, ttl_option
+from .output import say
+from .parameters import CMD, DURATION, FILE, grace_option
+from .verbs import Verb
+
+HELP = """\
+Keep CMD running on exactly one of the machines that run this command.
+
+\b
+  holdfast lead scheduler -- ./scheduler
+  holdfast lead db --ready-timeout 30 --hold-off 5 -- postgres -D data
+  holdfast lead feed -- sh -c 'echo READY=1 >&$HOLDFAST_READY_FD; exec feed --fence $HOLDFAST_TOKEN'
+
+The machine that joins first is the leader and runs CMD. The others stand by. When the leader stops, dies or cannot
+reach the engine, the machine that has stood by longest takes over.
+
+CMD gets its fencing token in HOLDFAST_TOKEN and NAME in HOLDFAST_NAME. It can report that it is ready as it would to
+systemd (NOTIFY_SOCKET), or by a line on the file descriptor HOLDFAST_READY_FD. When CMD ends, it is started again,
+whatever its exit code is. With --once, this command ends instead.
+
+When CMD has to stop, it gets SIGTERM with all processes that it started. SIGKILL follows after --grace, or earlier if
+the lease ends earlier. SIGTERM to this command stops CMD and lets another machine lead. HUP, USR1 and USR2 are
+forwarded to CMD.
+
+\b
+Exit codes: 0 stopped by SIGTERM; 130 stopped by Ctrl-C; 126 CMD cannot be executed; 127 CMD not found;
+with --once the one of CMD.
+"""
+
+
+@click.command("lead", cls=Verb, help=HELP)
+@click.argument("name")
+@click.argument("cmd", nargs=-1, required=True, type=CMD)
+@ttl_option
+@grace_option
+@click.option(
+    "--on-unsure",
+    type=click.Choice(["stop", "keep"]),
+    default="stop",
+    show_default=True,
+    help=(
+        "When to stop CMD if the leader's lease cannot be renewed. 'stop': at once. 'keep': as late as "
+        "possible, leaving CMD its --grace time to exit before the lease expires."
+    ),
+)
+@click.option(
+    "--ready-timeout",
+    type=DURATION,
+    metavar="TIME",
+    help=(
+        "Restart CMD if it does not report READY=1 within TIME. CMD reports this as it would to systemd "
+        "(sd_notify), or by writing that line to the file descriptor HOLDFAST_READY_FD."
+    ),
+)
+@click.option(
+    "--watchdog",
+    type=DURATION,
+    metavar="TIME",
+    help=(
+        "Restart CMD if it sends no WATCHDOG=1 heartbeat for TIME, as with systemd's sd_notify. The check starts "
+        "once CMD has sent READY=1."
+    ),
+)
+@click.option(
+    "--restarts",
+    type=int,
+    default=5,
+    show_default=True,
+    metavar="N",
+    help=(
+        "If CMD ends or fails, start it again, up to N times within --window. After that, give up the "
+        "leadership, so that another machine runs CMD."
+    ),
+)
+@click.option(
+    "--window",
+    type=DURATION,
+    default="5m",
+    show_default=True,
+    metavar="TIME",
+    help="Count only restarts of CMD within the last TIME towards the limit set by --restarts.",
+)
+@click.option(
+    "--sit-out",
+    type=DURATION,
+    default="30s",
+    show_default=True,
+    metavar="TIME",
+    help=(
+        "If CMD fails more often than --restarts allows, this machine gives up the leadership. It then stays out "
+        "of the election for TIME."
+    ),
+)
+@click.option(
+    "--hold-off",
+    type=DURATION,
+    default="0s",
+    metavar="TIME",
+    help=(
+        "If the previous leader died without resigning, its CMD may still be running. In that case, wait for "
+        "TIME before starting CMD here."
+    ),
+)
+@click.option(
+    "--state",
+    type=FILE,
+    metavar="FILE",
+    help=(
+        "Write the current state of this process, such as whether it is the leader, to FILE. Health checks can "
+        "read it with `holdfast probe FILE`."
+    ),
+)
+@click.option(
+    "--once",
+    is_flag=True,
+    help=(
+        "When CMD ends, exit with its exit code and let another machine become the leader. By default, CMD is "
+        "restarted."
+    ),
+)
+@engine_options
+def command(
+    client: Client,
+    name: str,
+    cmd: tuple[str, ...],
+    ttl: float | None,
+    grace: float,
+    on_unsure: Literal["stop", "keep"],
+    ready_timeout: float | None,
+    watchdog: float | None,
+    restarts: int,
+    window: float,
+    sit_out: float,
+    hold_off: float,
+    state: str | None,
+    once: bool,
+) -> None:
+    policy = RestartPolicy(
+        on_unsure=on_unsure,
+        grace_s=grace,
+        ready_timeout_s=ready_timeout,
+        watchdog_s=watchdog,
+        restarts=restarts,
+        window_s=window,
+        sit_out_s=sit_out,
+        hold_off_s=hold_off,
+        once=once,
+    )
+    sys.exit(LeaderRunner(client, name, cmd, policy, say, ttl_s=ttl, state_file=state).run())

@@ -1,0 +1,165 @@
+"""Options that several verbs share, and the types of their values."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from ..._util.secret_url import SecretUrl
+from ...errors import Misuse
+
+if TYPE_CHECKING:
+    from click import ParamType as ParamType
+    from click.shell_completion import CompletionItem
+else:
+
+    class ParamType(click.ParamType):
+        """A base class that can be subscripted, which click's own allows only from version 8.4."""
+
+        def __class_getitem__(cls, value: Any) -> type[ParamType]:
+            return cls
+
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class UrlType(ParamType[SecretUrl]):
+    """A URL, ``file:PATH`` or ``env:NAME``."""
+
+    name = "url"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> SecretUrl:
+        from ...engines import read_url  # Importing this late lets subcommands that use no engine start faster.
+
+        try:
+            return read_url(value)
+        except Misuse as wrong:
+            self.fail(str(wrong), param, ctx)
+
+
+URL = UrlType()
+
+
+class NameList(ParamType[list[str]]):
+    """Names separated by commas. If ``known`` is not empty, each must be one of those, in any case."""
+
+    name = "names"
+
+    def __init__(self, known: Iterable[str] = ()) -> None:
+        self.known = {name.lower(): name for name in known}
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> list[str]:
+        names = dict.fromkeys(name.strip() for name in value.split(","))
+        if not self.known:
+            return [name for name in names if name]
+        for name in names:
+            if name.lower() not in self.known:
+                self.fail(f"{name!r} is not a valid choice; choose from: {', '.join(self.known.values())}", param, ctx)
+        return list(dict.fromkeys(self.known[name.lower()] for name in names))
+
+
+NAMES = NameList()
+
+
+def list_option(
+    *names: str, type: ParamType[Any] = NAMES, default: str | None = None, **settings: Any
+) -> Callable[[F], F]:
+    """Return an option that takes a list: ``-x a -x b`` means ``-x a,b``.
+
+    ``type`` parses the whole list. Without the option and a ``default``, the value is None.
+    """
+
+    def convert(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> Any:
+        return type.convert(",".join(texts), param, ctx) if texts else None
+
+    given = None if default is None else [default]
+    return click.option(*names, type=str, multiple=True, default=given, callback=convert, **settings)
+
+
+UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+
+
+class DurationType(ParamType[float]):
+    """A duration such as ``90``, ``500ms`` or ``1h30m``, converted to seconds.
+
+    Values below ``least`` or above ``most`` are refused; with ``above_zero``, so is 0.
+    """
+
+    name = "duration"
+
+    def __init__(self, least: float = 0.0, most: float = math.inf, *, above_zero: bool = False) -> None:
+        self.least = least
+        self.most = most
+        self.above_zero = above_zero
+
+    def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        try:
+            seconds = float(value)
+        except ValueError:
+            seconds = _with_units(str(value))
+        if not seconds >= 0:  # also true for nan
+            self.fail(
+                f"{value!r} is not a duration; give a number of seconds, or a number with a unit, such as 500ms, "
+                "90s, 1.5m, 2h or 1d",
+                param,
+                ctx,
+            )
+        if seconds == 0 and self.above_zero:
+            self.fail("this option needs a duration of more than 0 seconds", param, ctx)
+        if seconds < self.least:
+            self.fail(f"{value} is too short; the shortest duration is {as_duration(self.least)}", param, ctx)
+        if seconds > self.most:
+            self.fail(f"{value} is too long; the longest duration is {as_duration(self.most)}", param, ctx)
+        return seconds
+
+
+DURATION = DurationType()
+
+
+def grace_option(command: F) -> F:
+    return click.option(
+        "--grace",
+        type=DURATION,
+        default="10s",
+        show_default=True,
+        metavar="TIME",
+        help="Give CMD this much time to exit after SIGTERM, then send SIGKILL.",
+    )(command)
+
+
+def _with_units(text: str) -> float:
+    """Convert a duration such as ``1h30m`` to seconds, or to nan if it is invalid."""
+    number = r"(\d+\.?\d*|\.\d+)"
+    units = "|".join(UNITS)
+    if not re.fullmatch(f"({number}({units}))+", text.strip(), re.ASCII):
+        return math.nan
+    return sum(float(amount) * UNITS[unit] for amount, unit in re.findall(f"{number}({units})", text))
+
+
+def as_duration(seconds: float) -> str:
+    """Format seconds as an option takes them, such as ``500ms`` or ``1h``."""
+    for unit in ("d", "h", "m", "s"):
+        if seconds >= UNITS[unit] and seconds % UNITS[unit] == 0:
+            return f"{seconds / UNITS[unit]:g}{unit}"
+    return f"{seconds:g}s" if seconds >= 1 else f"{seconds * 1000:g}ms"
+
+
+class FileName(ParamType[str]):
+    """A value for which the shell completes file names."""
+
+    name = "file"
+
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
+        from click.shell_completion import CompletionItem  # imported here, so that other calls start faster
+
+        return [CompletionItem(incomplete, type="file")]
+
+
+FILE = FileName()
+
+CMD = FileName()
+"""The type of a program and its arguments."""

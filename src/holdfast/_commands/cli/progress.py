@@ -1,0 +1,98 @@
+"""A progress bar on the terminal."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+import sys
+import threading
+import time
+from collections.abc import Generator
+from typing import TYPE_CHECKING
+
+from ..._util.clock import monotonic
+from ..processes.questions import is_terminal_asking
+from .streams import can_overwrite
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
+
+REDRAW_S = 0.25
+
+PIPE_S = 0.01
+"""How long the reader of a pipe, such as ``tee``, gets to print before the bar returns."""
+
+
+@contextlib.contextmanager
+def progress_bar(description: str, total: int | None = None, *, redraws: bool = True) -> Generator[Progress | None]:
+    """Show a progress bar during the block. Yield None if stderr cannot overwrite a line."""
+    if not can_overwrite(sys.stderr):
+        yield None
+        return
+    from rich.console import Console
+    from rich.progress import (
+        BarColumn,
+        MofNCompleteColumn,
+        Progress,
+        TextColumn,
+        TimeElapsedColumn,
+        TimeRemainingColumn,
+    )
+
+    times = (TimeElapsedColumn(), TextColumn("left:"), TimeRemainingColumn())
+    columns = (BarColumn(), MofNCompleteColumn(), TextColumn("{task.description}"), *times)
+    with Progress(
+        *columns, console=Console(stderr=True), transient=True, auto_refresh=redraws, refresh_per_second=1 / REDRAW_S
+    ) as bar:
+        bar.add_task(description, total=total)
+        yield bar
+
+
+class BarKeeper:
+    """Redraws a bar until `close`, but never in the middle of other output or over a command's question."""
+
+    def __init__(self, bar: Progress) -> None:
+        self._bar = bar
+        self._lock = threading.Lock()
+        self._erased = threading.Event()
+        self._is_closed = self._was_asking = False
+        self._look_at = 0.0
+        threading.Thread(target=self._redraw, name="holdfast-bar", daemon=True).start()
+
+    @contextlib.contextmanager
+    def aside(self, target: int) -> Generator[None]:
+        """Erase the bar while the block writes to the descriptor ``target``, unless that is a file."""
+        if stat.S_ISREG(os.fstat(target).st_mode):
+            yield
+            return
+        with self._lock:
+            if self._is_asking():
+                yield
+                return
+            os.write(2, b"\r\033[2K")
+            yield
+            if os.isatty(target):
+                self._bar.refresh()
+            else:
+                self._erased.set()
+
+    def _redraw(self) -> None:
+        while not self._is_closed:
+            if self._erased.wait(REDRAW_S):
+                time.sleep(PIPE_S)
+            with self._lock:
+                self._erased.clear()
+                if not self._is_closed and not self._is_asking():
+                    self._bar.refresh()
+
+    def _is_asking(self) -> bool:
+        if (began := monotonic()) >= self._look_at:  # A look is slow with many commands.
+            self._was_asking = is_terminal_asking()
+            self._look_at = began + min(REDRAW_S, 10 * (monotonic() - began))
+        return self._was_asking
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+        self._erased.set()

@@ -1,0 +1,156 @@
+"""The verb ``holdfast run``."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from ...errors import AcquireTimeout, Misuse
+from ...sync import Client
+from ..processes.run import run
+from ..processes.run_lock import MOST_HOLDERS
+from .engine_options import engine_options, ttl_option
+from .output import LEASE_LOST, NOT_ACQUIRED, say
+from .parameters import CMD, DURATION, ParamType, grace_option
+from .verbs import Verb
+
+HELP = f"""\
+Run CMD while holding the lock NAME. However many machines start this, CMD runs on one at a time.
+
+\b
+  holdfast run nightly -- ./backup.sh
+  holdfast run nightly --timeout 0 -- ./backup.sh            # give up at once if another process has the lock
+  holdfast run reports -n 3 -- ./report.sh                   # on up to three machines at a time
+  holdfast run deploy --ttl 60 -- sh -c 'deploy --fence $HOLDFAST_TOKEN'
+
+CMD gets its fencing token in HOLDFAST_TOKEN and the name of the lock in HOLDFAST_NAME. Signals are forwarded to CMD.
+The lock is released when CMD itself has ended, although processes that it started in the background may still run.
+
+If the lease cannot be renewed, CMD and all that it started get SIGTERM while up to a third of --ttl is left, and
+SIGKILL after --grace or before the lease ends. They are also stopped after `holdfast evict`, and on Linux if this
+process is killed.
+
+\b
+Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease lost; 126 CMD cannot be executed;
+127 CMD not found.
+"""
+
+
+class HoldersType(ParamType[int]):
+    """The type of ``-n``. Its error has a hint for those who mean flock's ``-n``."""
+
+    name = "integer"
+
+    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if not (str(value).isdecimal() and 1 <= int(value) <= MOST_HOLDERS):
+            hint = "to give up at once, as flock -n does, use --timeout 0"
+            self.fail(
+                f"{value!r} is not a number from 1 to {MOST_HOLDERS} (-n is how many processes may hold the lock "
+                f"at once); {hint}",
+                param,
+                ctx,
+            )
+        return int(value)
+
+
+class RunVerb(Verb):
+    """A verb whose error has a hint for those who give flock's ``-c``."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as unknown:
+            if unknown.option_name not in ("-c", "--command"):
+                raise
+            hint = "a command line for the shell is written as in: holdfast run NAME -- sh -c 'a | b'"
+            raise click.UsageError(f"No such option {unknown.option_name!r}; {hint}", ctx) from None
+
+
+@click.command("run", cls=RunVerb, help=HELP)
+@click.argument("name")
+@click.argument("cmd", nargs=-1, required=True, type=CMD)
+@ttl_option
+@click.option(
+    "-w",
+    "--timeout",
+    type=DURATION,
+    metavar="TIME",
+    help="Give up if the lock is not free after TIME.  [default: no limit]",
+)
+@grace_option
+@click.option(
+    "-n",
+    "--holders",
+    type=HoldersType(),
+    metavar="N",
+    help="Let up to N processes hold the lock at the same time.  [default: 1]",
+)
+@click.option(
+    "-s",
+    "--shared",
+    is_flag=True,
+    help="Take the lock in shared mode: any number of processes that use --shared can hold it at the same time.",
+)
+@click.option(
+    "-x",
+    "--exclusive",
+    is_flag=True,
+    help=(
+        "Hold the lock exclusively. No other process can hold it at the same time, not even one that asks "
+        "for shared access.  [default]"
+    ),
+)
+@click.option(
+    "-q",
+    "--quiet",
+    is_flag=True,
+    help="Print only errors. A lock that another process holds is not reported as an error.",
+)
+@click.option(
+    "-E",
+    "--busy-exit",
+    type=click.IntRange(0, 255),
+    default=NOT_ACQUIRED,
+    show_default=True,
+    metavar="N",
+    help="The exit code to use if the lock is not acquired within --timeout.",
+)
+@engine_options
+def command(
+    client: Client,
+    name: str,
+    cmd: tuple[str, ...],
+    ttl: float | None,
+    timeout: float | None,
+    grace: float,
+    holders: int | None,
+    shared: bool,
+    exclusive: bool,
+    quiet: bool,
+    busy_exit: int,
+) -> None:
+    if shared + exclusive + (holders is not None) > 1:
+        raise Misuse(
+            "--shared, --exclusive and -n each set how many processes may hold the lock: give only one of them"
+        )
+
+    def tell(line: str) -> None:
+        if not quiet:
+            say(line)
+
+    try:
+        code = run(
+            client,
+            name,
+            cmd,
+            tell,
+            holders=None if shared else holders or 1,
+            ttl_s=ttl,
+            timeout_s=timeout,
+            grace_s=grace,
+        )
+    except AcquireTimeout as busy:
+        tell(str(busy))
+        sys.exit(busy_exit)
+    sys.exit(code)

@@ -1,0 +1,127 @@
+"""The verb ``holdfast status``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from ..._runtime.threads import drive
+from ...core.session import Session
+from ...model import Listed, Snapshot
+from ...sync import Client
+from ..status.document import document_pieces
+from ..status.listing import find
+from ..status.overview import Overview, gather, look_at, look_at_turnstiles
+from .engine_options import looking_options
+from .output import console_for_results, printable
+from .verbs import Verb
+
+HELP = """\
+Show the status of an engine: leaders of elections, members of groups and their health, owners of partitions, holders of
+locks, and who waits for them. The last failovers follow.
+
+\b
+  holdfast status
+  holdfast status lock:invoice          # only what has a kind:name, or a name, that starts like this
+  holdfast status --failovers           # the steps of each failover
+  holdfast status --json | jq '.locks[] | select(.waiting > 0)'
+
+If there are very many locks, those with the most waiters are shown, and the others are counted. --all and --json show
+everything.
+
+To see the last failovers of an election or of partitions without members, give the whole name (election:scheduler). The
+fields of --json are described in docs/status.md.
+"""
+
+
+PAGE = 1000
+"""How many locks are read and printed at a time."""
+
+
+@click.command("status", cls=Verb, help=HELP)
+@click.argument("prefix", default="")
+@click.option(
+    "--all", "everything", is_flag=True, help="Do not shorten the output: list every lock, member and partition."
+)
+@click.option(
+    "--failovers",
+    is_flag=True,
+    help=(
+        "Show only the latest failovers (new election leaders and partition owners), each with a timeline of "
+        "what happened."
+    ),
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the status as one JSON document.")
+@looking_options
+def command(client: Client, prefix: str, everything: bool, failovers: bool, as_json: bool) -> None:
+    session = client.session
+    if as_json:
+        view, pages = in_pages(session, prefix, lambda one: one.turnstile.address)
+        # The document is built first, so that an error cannot leave a part of it.
+        parts = [*document_pieces(view, everything, pages), "\n"]
+        for start in range(0, len(parts), PAGE):
+            click.echo("".join(parts[start : start + PAGE]), nl=False)
+    elif failovers:
+        print_failovers(drive(gather(session, prefix, most=0)), prefix)
+    elif everything:
+        print_overview(*in_pages(session, prefix), None, prefix)
+    else:
+        from .status_output import ROWS
+
+        print_overview(drive(gather(session, prefix, most=ROWS)), (), ROWS, prefix)
+
+
+def in_pages(
+    session: Session, prefix: str, order: Callable[[Listed], Any] | None = None
+) -> tuple[Overview, Iterator[Sequence[Snapshot]]]:
+    """Return the status with the first page of locks, and an iterator that reads the other pages.
+
+    ``order`` sorts the locks. By default, those with the most waiters come first.
+    """
+    found = drive(find(session, prefix))
+    locks = found.locks if order is None else sorted(found.locks, key=order)
+    first, others = locks[:PAGE], [one.turnstile for one in locks[PAGE:]]
+    view = drive(look_at(session, replace(found, locks=first), prefix))
+    return view, (
+        drive(look_at_turnstiles(session, others[start : start + PAGE])) for start in range(0, len(others), PAGE)
+    )
+
+
+def named(prefix: str) -> str:
+    return f" that starts with '{printable(prefix)}'" if prefix else ""
+
+
+def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: int | None, prefix: str) -> None:
+    """Print what `in_pages` returns, in tables of at most ``rows`` rows. ``prefix`` is named if nothing matched."""
+    from .status_output import StatusTables
+
+    if view.is_empty:
+        click.echo("nobody holds anything" + named(prefix))
+        return
+    console = console_for_results()
+    tables = StatusTables(console.width, rows)
+
+    def show(part: Any, is_first: bool = False) -> None:
+        if not is_first:
+            console.print()
+        console.print(part)
+
+    for number, part in enumerate(tables.sections(replace(view, failovers=()))):
+        show(part, is_first=number == 0)
+    for page in pages:
+        click.echo("\n" + "\n".join(tables.more_locks(page)))
+    for part in tables.sections(Overview(view.at, failovers=view.failovers)):
+        show(part, is_first=not (view.elections or view.groups or view.partitions or view.locks))
+
+
+def print_failovers(view: Overview, prefix: str) -> None:
+    """Print the steps of each failover."""
+    from .status_output import story
+
+    if not view.failovers:
+        click.echo("no failover is recorded" + named(prefix))
+    for number, failover in enumerate(view.failovers):
+        click.echo(("\n" if number else "") + "\n".join(story(failover)))

@@ -1,0 +1,276 @@
+"""The status as tables for a terminal. Long tables are cut, and say how many rows are left out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import TypeVar
+
+from rich.cells import cell_len, set_cell_size
+from rich.console import Group as Lines
+from rich.console import RenderableType
+from rich.padding import Padding
+from rich.table import Table
+from rich.text import Text
+
+from ..._util.numbers import count
+from ...model import ClaimView, Snapshot
+from ..status.listing import NONE, LockTotals
+from ..status.members import ALIVE, MemberStatus
+from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview
+from ..status.partitions import MemberPartitions, PartitionsStatus, PartitionStatus
+from .formatting import clock, exact, short, span
+from .output import printable
+from .tables import fits, fitted, grouped, plain_table
+
+T = TypeVar("T")
+
+ROWS = 20
+"""The most rows in a table, without --all."""
+
+WHOLE = frozenset({"since", "lease", "lease ends in", "token", "took", "when"})
+"""The columns of times and tokens, which are kept on one line."""
+
+NARROW = 90
+"""If the terminal is narrower than this, tables show only the most important columns."""
+
+FAILOVERS = 5
+"""How many failovers are shown."""
+
+MANY = 1000
+"""If this many locks are left out, a hint says how to filter them by name."""
+
+
+class StatusTables:
+    """The tables for a terminal of ``width`` characters, with at most ``rows`` rows each, or all if that is None."""
+
+    def __init__(self, width: int, rows: int | None = ROWS) -> None:
+        self.width = width - 2  # less the indentation
+        self.wide = width >= NARROW
+        self.rows = rows
+        self._claim_columns = ("kind", "name", "who", "state", "since", *["lease ends in"] * self.wide, "token")
+
+    def sections(self, view: Overview) -> Iterator[RenderableType]:
+        """Yield each section that is not empty, with its title."""
+        last = view.failovers[:FAILOVERS]
+        for title, is_present, part in (
+            ("elections", view.elections, self.elections(view.elections)),
+            ("groups", view.groups, self.groups(view.groups)),
+            ("partitions", view.partitions, self.partitions(view.partitions)),
+            ("locks", view.locks, self.locks(view.locks, view.unseen)),
+            ("last failovers", last, self.failovers(last)),
+        ):
+            if is_present:
+                yield Lines(Text(title, style="bold"), *(indented(one) for one in part))
+
+    def elections(self, elections: Sequence[ElectionStatus]) -> Iterator[RenderableType]:
+        table = self._table("name", "who", "state", "since", "lease", "token", wide=("payload",))
+        shown, rest = self._bounded([(one, member) for one in elections for member in _participants(one)])
+        for election, member in shown:
+            leads = member is election.leader
+            since_s = election.since_s if leads and election.since_s is not None else member.claim.age_s
+            state = election.state if leads and election.state else "leads" if leads else "stands by"
+            payload = election.payload if leads else b""
+            cells = state, span(since_s), lease(member), str(member.claim.token)
+            self._row(table, election.name, member, *cells, wide=(short(payload),))
+        yield self._grouped(table, "name")
+        yield from _more(rest, "candidate")
+        for one in elections:
+            if one.leader is None:
+                yield Text(f"nobody leads {printable(one.name)}", style="red")
+
+    def groups(self, groups: Sequence[GroupStatus]) -> Iterator[RenderableType]:
+        table = self._table("name", "who", "health", "since", "token", wide=("payload",))
+        shown, rest = self._bounded([(group, member) for group in groups for member in group.members])
+        for group, member in shown:
+            cells = health(member), span(member.claim.age_s), str(member.claim.token)
+            self._row(table, group.name, member, *cells, wide=(short(member.claim.payload),))
+        yield self._grouped(table, "name")
+        yield from _more(rest, "member")
+
+    def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
+        for one in sets:
+            yield Text(printable(one.name) + ": " + state_of(one))
+            has_loads = any(portion.load is not None for portion in one.portions)
+            numbers = ("owns", "should own", "load") if has_loads else ("owns", "should own")
+            table = self._table("member", "health", *numbers, wide=("process",), right=numbers)
+            shown, rest = self._bounded(one.portions)
+            for portion in shown:
+                should = f"{portion.wanted:,}" if one.epoch else ""
+                cells = [printable(portion.name), state(portion), f"{portion.owned:,}", should]
+                cells += [_load(portion.load)] if has_loads else []
+                table.add_row(*cells, *((printable(portion.owner),) if self.wide else ()))
+            yield indented(fitted(table, self.width - 2))
+            yield from _more(rest, "member")
+            if self.rows is None:
+                yield indented(fitted(_places(one.places), self.width - 2))
+            else:
+                for place in islice(_unsettled(one), 3):
+                    yield indented(Text(place))
+
+    def locks(self, locks: Sequence[Snapshot], unseen: LockTotals = NONE) -> Iterator[RenderableType]:
+        """Yield a table of claims, and a sentence on each lock with waiters. ``unseen`` counts the locks not read."""
+        table = self._table(*self._claim_columns)
+        busiest_first = sorted(locks, key=lambda one: len(one.waiting), reverse=True)
+        shown, rest = self._bounded([(one, claim) for one in busiest_first for claim in one.claims])
+        for one, claim in shown:
+            table.add_row(*self._cells(one, claim))
+        yield self._grouped(table, "kind", "name")
+        yield from _more(rest + unseen.admitted + unseen.waiting, "claim")
+        if unseen.locks >= MANY:
+            waiting = unseen.waiting + sum(len(one.waiting) for one in locks)
+            yield Text(
+                f"{unseen.locks + len(locks):,} locks in all; {waiting:,} lock requests are waiting. To show "
+                "only some locks, give the start of their names: holdfast status lock:NAME"
+            )
+        waited_for, _ = self._bounded([one for one in busiest_first if one.waiting])
+        yield from (Text(waits(one)) for one in waited_for)
+
+    def more_locks(self, locks: Sequence[Snapshot]) -> Iterator[str]:
+        """Yield the same as `locks` in plain lines, which is much faster than a table of ``rich``."""
+        rows: list[tuple[str, ...]] = [self._claim_columns]
+        rows += [self._cells(one, claim) for one in locks for claim in one.claims]
+        widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
+        for row in rows:
+            yield "  " + "  ".join(map(set_cell_size, row, widths)).rstrip()
+        yield from ("  " + waits(one) for one in locks if one.waiting)
+
+    def _cells(self, one: Snapshot, claim: ClaimView) -> tuple[str, ...]:
+        state = "holds" if claim.admitted else "waits"
+        cells = one.kind, printable(one.name), printable(claim.owner), state, span(claim.age_s)
+        return (*cells, *[span(claim.remaining_s)] * self.wide, str(claim.token))
+
+    def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:
+        """Yield a table of failovers. It has the columns "why" and "by" only if there is room for them."""
+        table = self._table("when", "where", "what", "took", "why", "by", right=("took",))
+        for one in failovers:
+            change = one.change
+            cells = one.address, change.what, exact(change.took_s), change.why, change.by
+            table.add_row(clock(one.at, date=self.wide), *map(printable, cells))
+        while table.columns[-1].header != "took" and not fits(table, self.width):
+            table.columns.pop()
+        yield grouped(table, self.width, "where")
+
+    def _grouped(self, table: Table, *naming: str) -> RenderableType:
+        return fitted(table, self.width) if self.wide else grouped(table, self.width, *naming)
+
+    def _table(self, *columns: str, wide: Sequence[str] = (), right: Sequence[str] = ()) -> Table:
+        table = plain_table(*columns, *(wide if self.wide else ()), numbers=right)
+        for column in table.columns:
+            column.no_wrap = column.header in WHOLE
+        return table
+
+    def _row(self, table: Table, name: str, member: MemberStatus, *cells: str, wide: Sequence[str]) -> None:
+        style = "" if member.health == ALIVE else "yellow"
+        row = (printable(name), printable(member.claim.owner), *cells, *(wide if self.wide else ()))
+        table.add_row(*row, style=style)
+
+    def _bounded(self, things: Sequence[T]) -> tuple[Sequence[T], int]:
+        if self.rows is None or len(things) <= self.rows:
+            return things, 0
+        return things[: self.rows], len(things) - self.rows
+
+
+def indented(part: RenderableType) -> RenderableType:
+    return Padding(part, (0, 0, 0, 2), expand=False)
+
+
+def _participants(election: ElectionStatus) -> list[MemberStatus]:
+    return [*([election.leader] if election.leader else []), *election.candidates]
+
+
+def _more(rest: int, what: str) -> Iterator[RenderableType]:
+    """Yield a line about rows that a table leaves out, such as ``… and 7 more members``."""
+    if rest:
+        yield Text(f"\N{HORIZONTAL ELLIPSIS} and {count(rest, f'more {what}')} (--all lists them)")
+
+
+def lease(member: MemberStatus) -> str:
+    """Return ``12 s left``, or ``3 s left: suspect`` if the renewal is late."""
+    return f"{span(member.claim.remaining_s)} left{'' if member.health == ALIVE else ': ' + member.health}"
+
+
+def health(member: MemberStatus) -> str:
+    if member.health == ALIVE:
+        return ALIVE
+    return f"{member.health}: {span(member.claim.remaining_s)} of its lease left"
+
+
+def state(portion: MemberPartitions) -> str:
+    if portion.member is not None:
+        return health(portion.member)
+    if portion.leaving:
+        return "leaving"
+    return "gone: its leases run out" if portion.owned else "away: waited for"
+
+
+def state_of(one: PartitionsStatus) -> str:
+    """Return a line such as ``62 of 64 owned, 2 without an owner``."""
+    owned = sum(1 for place in one.places if place.owner)
+    parts = [f"all of {one.count:,} owned" if owned == one.count else f"{owned:,} of {one.count:,} owned"]
+    if handed := len(one.handed_over):
+        parts.append(f"{handed:,} between two owners")
+    if unowned := len(one.unowned):
+        parts.append(f"{unowned:,} without an owner")
+    return ", ".join(parts)
+
+
+def _unsettled(one: PartitionsStatus) -> Iterator[str]:
+    """Yield lines on the partitions that were declined, have no owner, or are changing owner."""
+    for partition, names in one.declined.items():
+        yield f"partition {partition} was declined by {printable(', '.join(names))}"
+    moves: dict[tuple[str, str], int] = {}
+    for place in one.places:
+        if place.handing_over or not place.owner:
+            pair = place.owner, place.wanted
+            moves[pair] = moves.get(pair, 0) + 1
+    for (owner, wanted), number in sorted(moves.items(), key=lambda item: -item[1]):
+        to = f" to go to {printable(wanted)}" if wanted and wanted != owner else ""
+        yield f"{count(number, 'partition')} {'of ' + printable(owner) if owner else 'without an owner'}{to}"
+
+
+def _places(places: Sequence[PartitionStatus]) -> Table:
+    """Return a table of each partition's owner, and its next one if it is moving."""
+    has_loads = any(place.load is not None for place in places)
+    table = plain_table("partition", "who", "should own", "token", *(["load"] if has_loads else []))
+    for place in places:
+        wanted = place.wanted if place.wanted != place.owner else ""
+        token = str(place.claim.token) if place.claim else ""
+        load = [_load(place.load)] if has_loads else []
+        table.add_row(str(place.partition), printable(place.owner), printable(wanted), token, *load)
+    return table
+
+
+def _load(load: float | None) -> str:
+    if load is None:
+        return ""
+    return f"{load:.3g}" if load < 100 else f"{load:,.0f}"
+
+
+def waits(lock: Snapshot) -> str:
+    """Return a line that says how many wait for ``lock`` and since when, and who holds it."""
+    waiting, holding = lock.waiting, lock.admitted
+    first_s = max(claim.age_s for claim in waiting)
+    verb = "waits" if len(waiting) == 1 else "wait"
+    longest = f" for {span(first_s)}" if len(waiting) == 1 else f", the first for {span(first_s)}"
+    text = f"{len(waiting):,} {verb} for {lock.kind}:{printable(lock.name)}{longest}"
+    if not holding:
+        return f"{text}; nobody holds it now"
+    oldest = max(holding, key=lambda claim: claim.age_s)
+    others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
+    return f"{text}; held by {printable(oldest.owner)} (asked {span(oldest.age_s)} ago){others}"
+
+
+def story(failover: Failover) -> Iterator[str]:
+    """Yield the lines on one failover: its reason, its steps and its duration."""
+    change = failover.change
+    yield f"{printable(failover.address)}: {printable(change.what)}"
+    for label, text in (("why", change.why), ("by", change.by)):
+        if text:
+            yield f"  {label:4}{printable(text)}"
+    before: float | None = None
+    for step in change.steps:
+        after = "" if before is None else f"+{exact(step.at - before)}"
+        yield f"  {clock(step.at, date=True, millis=True)}  {after:>9}  {printable(step.what)}"
+        before = step.at
+    yield f"  took {exact(change.took_s)}"

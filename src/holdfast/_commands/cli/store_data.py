@@ -1,0 +1,274 @@
+"""The verbs of ``holdfast store`` that list, count, export and import the data of a store."""
+
+from __future__ import annotations
+
+import functools
+import json
+import sys
+from collections.abc import Callable, Generator
+from contextlib import closing, contextmanager
+from io import BufferedIOBase
+from pathlib import Path
+from typing import Any, cast
+
+import click
+
+from ..._util.clock import monotonic
+from ..._util.secret_url import SecretUrl
+from ..._util.text_input import input_lines
+from ...engines import read_url
+from ...errors import Misuse, Unsupported, shown
+from ...store.client import dump
+from ...store.client.admin import StoreAdmin
+from ...store.client.blocking import ShardedStore
+from ...store.client.bulk import Restored
+from ...store.data.map import StoreMap
+from ...store.maintenance.status import UNMARKED
+from ...sync import Client
+from .engine_options import looking_options
+from .output import printable, say
+from .parameters import FILE
+from .questions import at_a_terminal
+from .store_options import static_nodes
+from .verbs import Verb
+
+WITHIN_S = 30.0
+"""The timeout, in seconds, for each store operation during an export, an import or a listing of keys."""
+
+REDIS = ("redis", "rediss", "valkey", "valkeys", "unix")
+"""The schemes of URLs from which data can be imported."""
+
+FEW = 10
+"""Of so few keys, the share that is gone says nothing about the source."""
+
+PROGRESS_S = 1.0
+"""How often the progress of an import is printed."""
+
+
+def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callable[..., Any]:
+    """Decorate a click command so that it receives an open key-value store as its argument ``store``. Also add the
+    options that say where the store's servers are.
+
+    If the user lists servers that hold no store yet, the command fails. Pass ``creates=True`` to this decorator to set
+    up a new store on them instead.
+    """
+
+    @functools.wraps(command)
+    def open_store(client: Client | None, name: str, map: StoreMap | None, **options: Any) -> Any:
+        if map is not None and not creates:
+            _check_exists(map)
+        with _opened(client, name, map) as store:
+            return command(store=store, **options)
+
+    return static_nodes(looking_options(open_store))
+
+
+def _check_exists(map: StoreMap) -> None:
+    """Raise `Misuse` if none of the servers in ``map`` has a key-value store named ``map.name``. Without this check, a
+    mistyped name would look like an empty store.
+    """
+    nodes = StoreAdmin(None, map.name, map=map).status(passive=True).nodes
+    if all(node.state == UNMARKED for node in nodes):
+        raise Misuse(
+            f"these nodes do not know a store named {map.name!r}: check the store's name. If all nodes were "
+            f"restarted, they may have lost their data; check their state with {map.command('status')}"
+        )
+
+
+@contextmanager
+def _opened(client: Client | None, name: str, map: StoreMap | None) -> Generator[ShardedStore]:
+    """Open the key-value store ``name`` for the duration of a ``with`` block.
+
+    ``map`` lists the store's servers. If it is None, ``client`` fetches that list from its lock server.
+    """
+    if map is None:
+        assert client is not None
+        store = ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)
+    else:
+        store = ShardedStore(
+            map.nodes, name=name, replicas=map.replicas, write=map.write, read=map.read, within_s=WITHIN_S, keep=False
+        )
+    with store:
+        yield store
+
+
+@click.command("keys", cls=Verb, short_help="List the keys of a store.")
+@click.argument("name")
+@click.argument("prefix", default="")
+@click.option(
+    "--json",
+    "as_json",
+    is_flag=True,
+    help="Print each key as a JSON object. A key that is not valid text is base64-encoded, in the field key64.",
+)
+@_with_store
+def keys(store: ShardedStore, prefix: str, as_json: bool) -> None:
+    """List the keys of a store that begin with PREFIX, one on each line. Other programs can keep
+    using the store meanwhile.
+    """
+    for key in store.scan(prefix):
+        click.echo(
+            json.dumps(dump.as_text("key", key)) if as_json else printable(key.decode(errors="backslashreplace"))
+        )
+
+
+@click.command("count", cls=Verb, short_help="Count the keys of a store.")
+@click.argument("name")
+@click.argument("prefix", default="")
+@_with_store
+def count(store: ShardedStore, prefix: str) -> None:
+    """Count the keys of a store. With PREFIX, count only the keys that begin with it."""
+    click.echo(store.count(prefix))
+
+
+@click.command("export", cls=Verb, short_help="Write the data of a store to stdout.")
+@click.argument("name")
+@click.argument("prefix", default="")
+@_with_store
+def export(store: ShardedStore, prefix: str) -> None:
+    """Write all keys that begin with PREFIX to stdout as lines of JSON, with their values and TTLs.
+
+    The store can stay in use during the export. To load the output into a store, use `holdfast store import`.
+    """
+    for line in dump.to_lines(store.export(prefix)):
+        click.echo(line)
+
+
+@click.command("import", cls=Verb, short_help="Write data from an export or a Redis server into a store.")
+@click.argument("name")
+@click.argument("source", type=FILE)
+@click.option("--replace", is_flag=True, help="Replace values that the store has for the same keys.")
+@click.option("--dry-run", is_flag=True, help="Say what would be written, and write nothing.")
+@click.option(
+    "--prefix", default="", help="When importing from a Redis server, copy only the keys that begin with this prefix."
+)
+@click.option(
+    "--delete",
+    is_flag=True,
+    help="When importing from a Redis server, also delete previously imported keys that the server no longer has.",
+)
+@click.option("--yes", is_flag=True, help="With --delete, do not ask before most or all imported keys are deleted.")
+@functools.partial(_with_store, creates=True)
+def import_(
+    store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool, yes: bool
+) -> None:
+    """Import keys, with their values and TTLs, into a store.
+
+    SOURCE is a file written by `holdfast store export`, - for stdin, or a Redis URL such as redis://host. To read that
+    URL from a file or an environment variable, write file:PATH or env:NAME.
+
+    Values that programs have already written to the store are kept. An interrupted import can be run again.
+
+    A Redis server can stay in use during the import. Its keys of type string are copied, and then compared with the
+    copies. Keys of other types are listed but not copied. The exit code is 1 if there are such keys, or if values were
+    still changing at the end.
+
+    If --delete would remove most imported keys, as with an empty or mistyped source, the command asks first. Without a
+    terminal it changes nothing and exits with 2 if that is all of them, or more than 10 and over three quarters.
+    """
+    if "://" in source or source.startswith(("file:", "env:")):
+        url = read_url(source)
+        if url.partition(":")[0] not in REDIS:
+            raise Misuse(
+                f"cannot import from {url!r}: the source must be a file, or a Redis server given as redis://host"
+            )
+        if not _import_redis(store, url, prefix, replace=replace, dry_run=dry_run, delete=delete, yes=yes):
+            sys.exit(1)
+        return
+    if prefix or delete:
+        raise Misuse(
+            "--prefix and --delete are for Redis servers, but you are importing from a file; to import a "
+            "part of a store, export only that part"
+        )
+    with _stream(source) as stream:
+        items = dump.from_lines(input_lines(stream, dump.MOST_LINE_BYTES))
+        done = store.restore(items, replace=replace, dry_run=dry_run)
+    say(_as_text(done, dry_run))
+
+
+@contextmanager
+def _stream(source: str) -> Generator[BufferedIOBase]:
+    if source == "-":
+        yield cast(BufferedIOBase, sys.stdin.buffer)
+        return
+    with Path(source).open("rb") as file:
+        yield file
+
+
+def _import_redis(
+    store: ShardedStore, url: SecretUrl, prefix: str, *, replace: bool, dry_run: bool, delete: bool, yes: bool
+) -> bool:
+    """Copy all keys of type string from a Redis server into a store. Return whether every key was copied."""
+    try:
+        from ...store.client.importing import ImportProgress, import_redis
+        from ...store.client.redis_source import OWN, RedisSource
+    except ModuleNotFoundError as missing:
+        if missing.name != "redis":
+            raise
+        raise Unsupported("an import from Redis needs the package redis: pip install 'holdfast[redis]'") from missing
+    printed_at = monotonic()
+
+    def tell(progress: ImportProgress) -> None:
+        nonlocal printed_at
+        if monotonic() - printed_at > PROGRESS_S:
+            printed_at = monotonic()
+            what = "read" if progress.round == 1 else "checked"
+            say(f"import from Redis: {progress.keys:,} of {progress.of:,} keys have been {what} so far")
+
+    with closing(RedisSource(url, prefix.encode())) as source:
+        confirm = None if yes else functools.partial(_confirm_deletion, url)
+        report = import_redis(
+            store, source, replace=replace, delete=delete, dry_run=dry_run, told=tell, confirm=confirm
+        )
+        unread = source.unread()
+    say(_as_text(report.first, dry_run))
+    for kind, (count, names) in report.left_out.items():
+        say(
+            f"left out of the import: {count:,} keys ({kind}), namely "
+            f"{', '.join(map(shown, names))}{', …' if count > len(names) else ''}"
+        )
+    for place in unread:
+        say(f"not read: {place}")
+    if delete:
+        deleted = "would be deleted" if dry_run else "deleted"
+        say(
+            f"previously imported keys that the source Redis server no longer has: {report.deleted:,} "
+            f"{deleted} from the store"
+        )
+    if dry_run:
+        return report.left_out.keys() <= {OWN}
+    if report.last.written:
+        say(
+            f"{report.last.written:,} values were imported but may be out of date, because they were still "
+            "changing on the source Redis server: import again when that server gets fewer writes"
+        )
+    else:
+        say(
+            f"checked: all {'' if report.complete else 'other '}keys that were read from the source Redis "
+            "server are in the store; keys reported as left out are not"
+        )
+    return report.complete
+
+
+def _confirm_deletion(url: SecretUrl, gone: int, imported: int) -> bool:
+    """Ask whether to delete most imported keys, and return whether the user was asked. Raise to stop the import."""
+    lacks = f"the source {url} lacks {gone:,} of the {imported:,} keys that were imported into the store"
+    if at_a_terminal():
+        return click.confirm(printable(f"{lacks}. Delete them from the store?"), abort=True, err=True)
+    if gone == imported or gone > max(FEW, imported * 3 // 4):
+        raise Misuse(
+            f"nothing was deleted, since {lacks}: check the URL and the number of its database, or give --yes to "
+            "delete them"
+        )
+    return False
+
+
+def _as_text(done: Restored, dry_run: bool) -> str:
+    parts = [f"{done.written:,} values {'would be written' if dry_run else 'written'}"]
+    parts += [f"{done.same:,} were there already"] if done.same else []
+    parts += [f"{done.kept:,} keys left out, since the store already has other values for them"] if done.kept else []
+    parts += [f"{done.expired:,} had expired"] if done.expired else []
+    return ", ".join(parts)
+
+
+VERBS = (keys, count, export, import_)

@@ -1,0 +1,324 @@
+"""The verb ``holdfast storm``, which tests an engine and its clients under faults."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import signal
+import sys
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+import click
+
+from ...engines import engine_for
+from ...errors import HoldfastError, Misuse, Unsupported
+from ...lab import report
+from ...lab.rivals import RIVALS
+from ...lab.rivals.beside import ENDURED, beside
+from ...lab.servers import NotInstalled
+from ...lab.storm.addresses import is_local
+from ...lab.storm.crew import Interrupted
+from ...lab.storm.plan import FAULTS, StormPlan
+from ...lab.storm.storm import StormOutcome, impossible_faults, run, unsupported_workloads
+from ...lab.storm.targets import SITES, StormTarget, existing_target, started_target
+from ...lab.storm.workloads import WORKLOADS
+from ..processes.signals import ENDING, handling
+from .output import say
+from .parameters import URL, DurationType, NameList, list_option
+from .questions import at_a_terminal
+from .verbs import Verb
+
+HELP = """\
+Test an engine under faults: several processes use locks while they, their network and the servers are disturbed. Then
+all faults are repaired, and everything that the processes recorded is checked.
+
+\b
+  holdfast storm                                          # SQLite and Redis; servers are started for the test
+  holdfast storm --engine postgres --for 10m              # or another of the engines below
+  holdfast storm --engine redis://localhost --for 60s     # your engine; only processes of the test are disturbed
+  holdfast storm --workload counter,set --faults pause,kill --seed 7
+  holdfast storm --rival redis-py,kazoo                   # other libraries' locks under the same faults
+
+Engines that can be started: {places}.
+
+\b
+Workloads:
+{workloads}
+\b
+Faults:
+{faults}
+\b
+Rivals:
+{rivals}
+The folder of --out gets report.html, and for each engine history.jsonl (all events), verdicts.json, and the records of
+each process (raw/). The clocks of servers and the clocks that measure leases are not changed, since that would need
+root or libfaketime.
+
+\b
+Exit code: 1 if a guarantee was broken. Ctrl-C repairs all faults and ends the test.
+"""
+
+DEFAULT_ENGINES = ("sqlite", "redis")
+"""The engines that are tested if none is named."""
+
+
+def _listed(known: dict[str, str]) -> str:
+    """Format names and their descriptions for ``--help``."""
+    return "".join(f"  {name:17} {text}\n" for name, text in known.items())
+
+
+@click.command(
+    "storm",
+    cls=Verb,
+    help=HELP.format(
+        places=", ".join(SITES),
+        rivals=_listed({name: one.note for name, one in RIVALS.items()}),
+        workloads=_listed({name: kind.title for name, kind in WORKLOADS.items()}),
+        faults=_listed(
+            {name: f"{one.what}{'' if one.default else '; only if it is named'}" for name, one in FAULTS.items()}
+        ),
+    ),
+)
+@click.option(
+    "--engine",
+    "engines",
+    type=URL,
+    multiple=True,
+    metavar="NAME|URL",
+    help=(
+        "The engine to test: a name to start a test server of that kind, or the URL of your own server. "
+        "Repeatable.  [default: sqlite, redis]"
+    ),
+)
+@click.option(
+    "--for",
+    "seconds",
+    type=DurationType(most=7 * 86400, above_zero=True),
+    default="60s",
+    show_default=True,
+    metavar="TIME",
+    help="Run the test for TIME on each engine.",
+)
+@list_option("--workload", "workloads", type=NameList(WORKLOADS), help="Run only these workloads, separated by commas.")
+@list_option(
+    "--faults",
+    type=NameList(("none", *FAULTS)),
+    help="Inject only these faults, separated by commas. Give 'none' to inject no faults.",
+)
+@click.option(
+    "--members",
+    type=click.IntRange(1, 100),
+    default=5,
+    show_default=True,
+    metavar="N",
+    help="Start N members: processes that use locks.",
+)
+@click.option(
+    "--seed",
+    type=click.IntRange(0),
+    metavar="N",
+    help="Cause the same faults at the same times as an earlier test with the seed N.  [default: random]",
+)
+@click.option(
+    "--ttl",
+    type=DurationType(most=7 * 86400, above_zero=True),
+    default="2s",
+    show_default=True,
+    metavar="TIME",
+    help="The length (TTL) of the leases in the test. A length below the engine's minimum is raised to that minimum.",
+)
+@click.option(
+    "--out",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Write the results to this folder.  [default: a new one in the current folder]",
+)
+@list_option(
+    "--rival",
+    "rivals",
+    type=NameList(RIVALS),
+    help="Compare holdfast with these other lock libraries, by running the same fault-injection test on each.",
+)
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation before testing an engine that runs on another machine."
+)
+def command(
+    engines: Sequence[str],
+    seconds: float,
+    workloads: list[str] | None,
+    faults: list[str] | None,
+    members: int,
+    seed: int | None,
+    ttl: float,
+    out: Path | None,
+    rivals: list[str] | None,
+    yes: bool,
+) -> None:
+    seed = secrets.randbelow(1_000_000) if seed is None else seed
+    folder = out or Path(f"holdfast-storm-{time.strftime('%Y%m%d-%H%M%S')}-{seed}")
+    if rivals is not None:
+        if engines or workloads:
+            raise Misuse(
+                "--rival cannot be combined with --engine or --workload: it tests another library's lock, "
+                "and uses a fixed engine and workload for that"
+            )
+        check_new([folder / place for place in {RIVALS[name].engine for name in rivals}])
+        with delayed_interrupts() as check:
+            chosen = [name for name in faults or ENDURED if name != "none"]
+            plan = StormPlan(("counter",), tuple(chosen), seconds, members, seed)
+            kept = beside(rivals, plan, ttl, folder, check, say, click.echo)
+        click.echo(f"the report: {report.write(folder)}")
+        sys.exit(not kept)
+    for name in engines:
+        if name not in SITES:
+            ask_first(name, yes)
+    names = [name if name in SITES else f"engine-{number}" for number, name in enumerate(engines or DEFAULT_ENGINES, 1)]
+    check_new([folder / name for name in names])
+    outcomes: list[StormOutcome] = []
+    with delayed_interrupts() as check:
+        for name, target in targets(engines, ttl):
+            with target as found:
+                plan = planned(found, workloads, faults, seconds, members, seed)
+                say(
+                    f"{found.title}: {members} members, workloads: {', '.join(plan.workloads)}; "
+                    f"{seconds:g} s, seed {seed}"
+                )
+                place = name if name in SITES else names[len(outcomes)]
+                outcomes.append(run(plan, found, folder / place, check, say))
+                show(outcomes[-1])
+    click.echo(f"the report: {report.write(folder)}")
+    sys.exit(not all(outcome.ok for outcome in outcomes))
+
+
+def check_new(places: Sequence[Path]) -> None:
+    """Raise `Misuse` if one of the output folders exists, or cannot be created."""
+    for place in places:
+        if place.exists() or places.count(place) > 1:
+            raise Misuse(f"{place} exists already: name another folder with --out")
+        parent = next(one for one in place.absolute().parents if one.exists())
+        if not parent.is_dir() or not os.access(parent, os.W_OK):
+            raise Misuse(f"{parent} is not a writable folder: name another folder with --out")
+
+
+def ask_first(url: str, yes: bool) -> None:
+    """Ask before testing a server on another machine, unless ``yes`` is set.
+
+    Raises `Misuse` if ``url`` is invalid, or if there is no terminal to ask on.
+    """
+    if "://" not in url:
+        raise Misuse(
+            f"the value {url!r} of --engine is neither a URL nor one of the engines that can be started for the "
+            f"test: {', '.join(SITES)}"
+        )
+    existing_target(url)
+    if yes or is_local(url):
+        return
+    shown = str(url)
+    if not at_a_terminal():
+        raise Misuse(
+            f"{shown} is on another machine, so a fault-injection test against it needs confirmation, but "
+            "there is no terminal to ask on: give --yes to test it anyway"
+        )
+    click.confirm(
+        f"{shown} is not on this machine. Test it anyway? The test keeps its locks and data in a separate namespace.",
+        abort=True,
+        err=True,
+    )
+
+
+@contextlib.contextmanager
+def delayed_interrupts() -> Generator[Callable[[], None]]:
+    """Delay SIGINT, SIGTERM and SIGHUP, so that a test can repair its faults. An ignored SIGHUP stays ignored.
+
+    Yield a function that raises `Interrupted` if one has arrived. The test calls it wherever it can safely stop.
+    """
+    received: list[int] = []
+
+    def receive(signum: int, frame: object) -> None:
+        if not received:
+            say("interrupted: undoing the faults that the test injected, and then exiting")
+        received.append(signum)
+
+    def check() -> None:
+        if received:
+            raise Interrupted
+
+    try:
+        with handling(ENDING, receive):
+            yield check
+            check()
+    except (Interrupted, HoldfastError):
+        if not received:
+            raise
+        sys.exit(128 + received[0])
+    finally:
+        if received:  # another signal must not interrupt the exit
+            for signum in ENDING:
+                signal.signal(signum, signal.SIG_IGN)
+
+
+def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, AbstractContextManager[StormTarget]]]:
+    """Yield the name and the settings of each engine. For a name in place of a URL, a server is started.
+
+    The default is SQLite, and Redis if it is installed.
+    """
+    for name in engines or DEFAULT_ENGINES:
+        if name not in SITES:
+            yield name, contextlib.nullcontext(existing_target(name, ttl_s))
+            continue
+        try:
+            with started_target(name, ttl_s) as target:
+                yield name, contextlib.nullcontext(target)
+        except (NotInstalled, ImportError) as missing:
+            if engines:
+                raise Unsupported(str(missing)) from missing
+            say(f"skipping the test of {SITES[name].title}, because software that it needs is missing: {missing}")
+
+
+def planned(
+    target: StormTarget, workloads: list[str] | None, faults: list[str] | None, seconds: float, members: int, seed: int
+) -> StormPlan:
+    """Return the settings of a test.
+
+    The default ``workloads`` and ``faults`` are those that ``target`` supports. Naming another raises `Unsupported`.
+    """
+    capabilities = engine_for(target.url).capabilities
+    refused = unsupported_workloads(capabilities, workloads or list(WORKLOADS))
+    chosen = [name for name, fault in FAULTS.items() if fault.default] if faults is None else faults
+    chosen = [name for name in chosen if name != "none"]
+    impossible = impossible_faults(target, chosen)
+    for what, given_names, found in (("workload", workloads, refused), ("fault", faults, impossible)):
+        for name, why in found.items():
+            if given_names:
+                raise Unsupported(f"cannot test {target.title} with the {what} '{name}' that you asked for: {why}")
+    return StormPlan(
+        tuple(name for name in workloads or WORKLOADS if name not in refused),
+        tuple(name for name in chosen if name not in impossible),
+        seconds,
+        members,
+        seed,
+    )
+
+
+def show(outcome: StormOutcome) -> None:
+    """Print which guarantees each workload kept."""
+    faults = ", ".join(f"{count} {name}" for name, count in outcome.faults.most_common()) or "none"
+    click.echo(f"{outcome.title}: {outcome.seconds:.0f} s, seed {outcome.plan.seed}; faults: {faults}")
+    for name in outcome.plan.workloads:
+        promised = [one.verdict for one in outcome.judged if one.workload == name and one.promised]
+        bare = [one.verdict for one in outcome.judged if one.workload == name and not one.promised]
+        kept = ", ".join(verdict.name for verdict in promised if verdict.ok)
+        click.echo(f"  {name:11} {outcome.acquired[name]:6,} acquisitions; guarantees kept: {kept}")
+        for verdict in promised:
+            if not verdict.ok:
+                click.echo(f"    {verdict}")
+                for violation in verdict.violations[:5]:
+                    click.echo(f"      {violation.text}")
+        for verdict in bare:
+            if verdict.counts:
+                found = ", ".join(f"{count} × {kind}" for kind, count in verdict.counts.items())
+                click.echo(f"              for comparison, the same writes to a file without fencing: {found}")
+    click.echo(f"  written to {outcome.folder}")

@@ -1,0 +1,132 @@
+"""The verb ``holdfast watch``, which shows the status live in the terminal."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections import deque
+from typing import Any
+
+import click
+
+from ..._runtime.threads import drive
+from ...model import CHANGED, NUDGE, Signal
+from ...sync import Client
+from ..status.follow import StatusEvent, StatusFollower
+from .engine_options import looking_options
+from .formatting import clock, span
+from .output import printable
+from .parameters import DurationType
+from .streams import can_overwrite
+from .terminal import TerminalControl
+from .verbs import Verb
+
+HELP = """\
+Show the status of an engine live: leaders, members, owners of partitions, and who waits for locks. q or Ctrl-C ends it.
+
+\b
+  holdfast watch
+  holdfast watch partitions:orders      # only what has a kind:name, or a name, that starts like this
+  holdfast watch | tee fleet.log        # without a terminal: one line for each event
+  holdfast watch --json                 # events as JSON lines: {at, address, kind, text}
+
+The status is read again after each change that the engine signals, and at least at the --interval. If the engine cannot
+be reached, the command says so and keeps trying.
+"""
+
+EVENTS = 6
+"""How many events the screen shows."""
+
+
+@click.command("watch", cls=Verb, help=HELP)
+@click.argument("prefix", default="")
+@click.option(
+    "--interval",
+    type=DurationType(0.1, 3600),
+    default="1s",
+    show_default=True,
+    metavar="TIME",
+    help="How often to refresh the display of locks and elections. Changes may appear sooner.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print each event as a JSON document on one line.")
+@looking_options
+def command(client: Client, prefix: str, interval: float, as_json: bool) -> None:
+    follower = StatusFollower(client.session, prefix, interval)
+    if as_json or not can_overwrite(sys.stdout):
+        while True:
+            for event in drive(follower.look()):
+                click.echo(json.dumps(event._asdict()) if as_json else line(event))
+            sys.stdout.flush()
+            drive(follower.wait())
+    show(follower)
+
+
+def line(event: StatusEvent) -> str:
+    where = f"{event.address}: " if event.address else ""
+    return printable(f"{clock(event.at, date=True)}  {where}{event.text}")
+
+
+def show(follower: StatusFollower) -> None:
+    """Show the status on the full screen, and exit when the user presses q or a signal arrives."""
+    from rich.console import Console
+    from rich.live import Live
+
+    for name in ("COLUMNS", "LINES"):  # some shells export the size that the window had when they started
+        os.environ.pop(name, None)
+    console = Console(markup=False, highlight=False)
+    events: deque[StatusEvent] = deque(maxlen=EVENTS)
+    control = TerminalControl(lambda: follower.mailbox.post(Signal(NUDGE)))
+    with control.active():
+        while control.exit_code is None:
+            with Live(console=console, screen=True, auto_refresh=False) as live:
+                while control.exit_code is None and not control.is_suspended:
+                    if control.is_resized:
+                        control.is_resized = False
+                        # Redraw at once with the data at hand, and have the next round refresh it.
+                        follower.mailbox.post(Signal(CHANGED))
+                    else:
+                        events.extend(drive(follower.look()))
+                    live.update(screen(follower, list(events), console.width, console.height), refresh=True)
+                    drive(follower.wait())
+            if control.is_suspended:
+                control.suspend()
+    sys.exit(control.exit_code)
+
+
+def screen(follower: StatusFollower, events: list[StatusEvent], width: int, height: int) -> Any:
+    """Return the full screen: the heading, the tables and the latest ``events``."""
+    from rich.console import Group
+    from rich.layout import Layout
+    from rich.text import Text
+
+    from .status_output import StatusTables
+
+    parts: list[Any] = []
+    view = follower.view
+    if view is not None:
+        for part in StatusTables(width, max(3, height // 2)).sections(view):
+            parts += [part, Text("")]
+        if view.is_empty:
+            parts.append(Text("nobody holds anything"))
+    layout = Layout()
+    head = Layout(heading(follower), size=2)
+    if events and height >= 12:
+        tail = Text("\n".join(line(event) for event in events), no_wrap=True, overflow="ellipsis")
+        layout.split_column(head, Layout(Group(*parts)), Layout(tail, size=min(len(events), EVENTS)))
+    else:
+        layout.split_column(head, Layout(Group(*parts)))
+    return layout
+
+
+def heading(follower: StatusFollower) -> Any:
+    """Return the top line: the time of the last update and, in an outage, how long it has lasted."""
+    from rich.text import Text
+
+    if follower.out_since is None:
+        at = f"as of {clock(follower.view.at)}" if follower.view else ""
+        return Text(f"{at}; q ends", style="dim", no_wrap=True, overflow="ellipsis")
+    seen = f"as of {clock(follower.view.at)}; " if follower.view else ""
+    lasts = span(follower.now() - follower.out_since)
+    text = f"{seen}the engine has been unreachable for {lasts}, still trying: {printable(follower.trouble)}"
+    return Text(text, style="bold red", no_wrap=True, overflow="ellipsis")

@@ -1,0 +1,218 @@
+"""The console's HTTP endpoints: the page, its updates, and requests to evict, hand over and drain."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from starlette.applications import Starlette
+from starlette.concurrency import run_in_threadpool
+from starlette.exceptions import HTTPException
+from starlette.middleware import Middleware
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response, StreamingResponse
+from starlette.routing import Route
+
+from ... import __version__
+from ..._util.messages import get_logger
+from ...errors import HoldfastError, Misuse
+from ...model import MAX_NAME_BYTES
+from ...sync import Client
+from ..status.evict import evict, find_claims
+from .collector import FLEET, PART
+from .guard import RequestGuard, has_token
+from .stores import StoreOverview
+from .updates import UpdateHub
+
+log = get_logger("holdfast.console")
+
+HAND_OVER_S = 60.0
+"""How long a hand-over waits for the new leader."""
+
+MOST_BYTES = 1 << 17
+"""The largest body of a request."""
+
+MEDIA_TYPES = {
+    ".html": "text/html",
+    ".css": "text/css",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+    ".txt": "text/plain",
+}
+"""The media types of the page's files. The module `mimetypes` would give other results on some machines."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConsoleSettings:
+    """The settings of the web console.
+
+    - ``engine``: the engine's name, as the page shows it.
+    - ``token``: the access token. A browser must send it to change anything, such as to evict a lock's holder.
+    - ``closed``: if true, even viewing the status requires the access token.
+    - ``names``: the host names that are allowed in the console's URL, besides localhost and IP addresses.
+    - ``stores``: the names of the key-value stores that the page shows.
+    - ``probe``: if true, the console acquires a test lock each second, to measure how long that takes.
+    """
+
+    engine: str
+    token: str = field(default="", repr=False)
+    changes: bool = False
+    closed: bool = False
+    names: Collection[str] = ()
+    stores: Sequence[str] = ()
+    probe: bool = False
+
+
+class Console:
+    """The web application that shows the status of locks in a browser."""
+
+    def __init__(self, client: Client, settings: ConsoleSettings) -> None:
+        self._client, self._settings = client, settings
+        self._hub: UpdateHub
+        self._stores: StoreOverview
+
+    def app(self) -> Starlette:
+        """Return the web application, to run it with an ASGI server."""
+        return Starlette(
+            routes=[
+                Route("/events", self.events),
+                Route("/view", self.view, methods=["POST"]),
+                Route("/evict", self.evict, methods=["POST"]),
+                Route("/handover", self.hand_over, methods=["POST"]),
+                Route("/drain", self.drain, methods=["POST"]),
+                *(Route(f"/{name}", response, methods=["GET"]) for name, response in _page_files()),
+            ],
+            middleware=[Middleware(RequestGuard, names=self._settings.names)],
+            exception_handlers={HoldfastError: _engine_error, HTTPException: _http_error},
+            lifespan=self._lifespan,
+        )
+
+    @contextlib.asynccontextmanager
+    async def _lifespan(self, app: Starlette) -> AsyncGenerator[None]:
+        settings = self._settings
+        self._hub = UpdateHub(self._client, probe=settings.probe)
+        self._stores = StoreOverview(self._client, settings.stores, self._hub.publish)
+        self._hub.publish("hello", {"engine": settings.engine, "changes": settings.changes, "version": __version__})
+        self._hub.start()
+        self._stores.start(self._hub.active)
+        yield
+
+    def close(self) -> None:
+        """Disconnect all pages, and stop polling."""
+        self._stores.close()
+        self._hub.close()
+
+    async def events(self, request: Request) -> Response:
+        """Stream the status and every later change as server-sent events."""
+        self._check(request, self._settings.closed)
+        updates = self._hub.follow(request.query_params.get("page", ""))
+        return StreamingResponse(updates, media_type="text/event-stream")
+
+    async def view(self, request: Request) -> Response:
+        """Note which locks are on a page's screen, so that they are read every second."""
+        self._check(request, self._settings.closed)
+        body = await _read_body(request, page=str, addresses=list)
+        self._hub.set_view(body["page"], [one for one in body["addresses"] if _is_lock(one)])
+        return Response(status_code=204)
+
+    async def evict(self, request: Request) -> Response:
+        """Evict the holder or waiter that has the token in the request."""
+        self._check_change(request)
+        body = await _read_body(request, kind=str, name=str, token=int)
+
+        def evict_claim() -> list[str]:
+            chosen = find_claims(self._client, body["kind"], body["name"], token=body["token"])
+            return [claim.owner for claim in evict(self._client, chosen)]
+
+        owners = await run_in_threadpool(evict_claim)
+        if not owners:
+            raise Misuse(
+                "nothing to evict: the client with this fencing token no longer holds the lock or waits for it"
+            )
+        log.warning(
+            "evicted the client %s from %s:%s (fencing token %s)", owners[0], body["kind"], body["name"], body["token"]
+        )
+        self._hub.refresh()
+        return JSONResponse({"owner": owners[0]})
+
+    async def hand_over(self, request: Request) -> Response:
+        """Hand an election over to its next candidate, and answer with the new leader."""
+        self._check_change(request)
+        election = self._client.election((await _read_body(request, name=str))["name"])
+        leader = await run_in_threadpool(functools.partial(election.hand_over, timeout_s=HAND_OVER_S))
+        log.warning("handed over the leadership of %s to %s", election.name, leader.owner)
+        self._hub.refresh()
+        return JSONResponse({"owner": leader.owner})
+
+    async def drain(self, request: Request) -> Response:
+        """Move all data off a node of a store.
+
+        With ``epoch`` 0, only answer what would move, and the store map's epoch. Sending that epoch back starts the
+        move, unless the map has changed meanwhile.
+        """
+        self._check_change(request)
+        body = await _read_body(request, store=str, node=str, epoch=int)
+        store, node, epoch = body["store"], body["node"], body["epoch"]
+        if not epoch:
+            planned = await run_in_threadpool(self._stores.plan, store, node)
+            return JSONResponse({"epoch": planned.before.epoch, "plan": str(planned)})
+        await run_in_threadpool(self._stores.drain, store, node, epoch)
+        log.warning("draining the node %s of the store %s: its data is being moved to the other nodes", node, store)
+        return JSONResponse({"epoch": epoch})
+
+    def _check_change(self, request: Request) -> None:
+        """Raise an HTTP error if the console is read-only, or the access token is missing or wrong."""
+        if not self._settings.changes:
+            raise HTTPException(403, "this console allows no changes: start it with holdfast console --changes")
+        self._check(request, True)
+
+    def _check(self, request: Request, needs_token: bool) -> None:
+        if needs_token and not has_token(request.headers, self._settings.token):
+            raise HTTPException(401, "the token is missing or wrong")
+
+
+def _is_lock(address: object) -> bool:
+    """Return whether a value from the browser has the form ``kind:name``."""
+    kind, _, name = address.partition(":") if isinstance(address, str) else ("", "", "")
+    return kind not in ("", *FLEET, PART) and 0 < len(name) <= MAX_NAME_BYTES
+
+
+def _page_files() -> Iterator[tuple[str, Response]]:
+    """Yield the URL path and the response for each static file."""
+    page = Path(__file__).parent / "page"
+    for file in page.rglob("*.*"):
+        name = file.relative_to(page).as_posix()
+        media_type = MEDIA_TYPES[file.suffix]
+        yield "" if name == "index.html" else name, Response(file.read_bytes(), media_type=media_type)
+
+
+async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
+    """Return the request's JSON object. Raises an HTTP error unless it has exactly the given fields and types."""
+    body = b""
+    async for part in request.stream():
+        body += part
+        if len(body) > MOST_BYTES:
+            raise HTTPException(413, f"the body has more than {MOST_BYTES:,} bytes")
+    try:
+        found: Any = json.loads(body)
+        if found.keys() == fields.keys() and all(type(found[name]) is kind for name, kind in fields.items()):
+            # This raises for a lone surrogate, which could not be sent back in a reply.
+            json.dumps(found, ensure_ascii=False).encode()
+            return dict(found)
+    except (ValueError, AttributeError, RecursionError):
+        pass
+    raise HTTPException(400, f"the body must be a JSON object with {', '.join(fields)}")
+
+
+async def _engine_error(request: Request, error: Exception) -> Response:
+    return JSONResponse({"error": str(error)}, 409 if isinstance(error, Misuse) else 503)
+
+
+async def _http_error(request: Request, error: Exception) -> Response:
+    assert isinstance(error, HTTPException)
+    return JSONResponse({"error": error.detail}, error.status_code)

@@ -1,0 +1,296 @@
+"""Polls the engine for the console, in small requests that add little load.
+
+Visible locks and moving partitions are read every second. Everything else is read in turn, within `SHARE` of the
+engine's time. Only the first full read may exceed that, so that the page fills quickly.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from ...core.locks import lease as leases
+from ...core.partitions.membership import partition_turnstile
+from ...core.session import Session
+from ...errors import HoldfastError
+from ...model import NEVER_S, Snapshot, Turnstile
+from ..status.document import document, lock_as_dict
+from ..status.follow import BUSY_SHARE, StatusFollower
+from ..status.members import LeaseLengths
+from ..status.overview import RECORDED, Overview, look_at_turnstiles, read_records, summarize
+from ..status.partitions import PartitionsStatus
+
+FLEET = ("election", "group", "partitions")
+PART = "partition"
+
+SHARE = 0.01
+"""The fraction of the engine's time that the console may use."""
+
+PART_SHARE = 0.003
+"""The part of `SHARE` for each of these: reading elections, groups and partitions; reading visible locks; listing
+names. The rest is spent on the other locks.
+"""
+
+EVERY_S, SIGNALLED_S = 1.0, 0.25
+"""The least time between two polls: normally, and after the engine has signalled a change."""
+
+BATCH = 100
+"""The maximum number of locks whose status is read in one batch of requests."""
+
+PROBE_TTL_S = 5.0
+REMEMBERED, ENOUGH = 10, 5
+"""How many timings are kept for each kind of request, and how many it takes to trust one above `USUAL_S`."""
+
+USUAL_S = 40e-6
+"""The engine's usual time for a request."""
+
+Publish = Callable[[str, Any], None]
+"""Sends an update to the open pages, given its kind and its data."""
+
+
+class StatusCollector:
+    """A poller that reads a few turnstiles at a time, and publishes the changes.
+
+    The addresses in ``in_view`` are read most often. With ``probe``, it also times acquiring and releasing a lock.
+    """
+
+    def __init__(self, session: Session, publish: Publish, *, probe: bool = False) -> None:
+        self.in_view: Sequence[str] = ()
+        self.follower = StatusFollower(session, see=self._gather)
+        self._session, self._runtime, self._engine = session, session.runtime, session.engine
+        self._publish, self._probe = publish, probe
+        # These are keyed by addresses such as "lock:invoice".
+        self._turnstiles: dict[str, Turnstile] = {}
+        self._parts: dict[str, Snapshot] = {}
+        self._seen_at: dict[str, float] = {}
+        # The numbers of holders and of waiters.
+        self._queues: dict[str, tuple[int, int]] = {}
+        self._to_read: deque[Turnstile] = deque()
+        self._listed = False
+        self._complete = False
+        self._took_s: dict[str, deque[float]] = {}  # maps a kind of request to the durations of the last such requests
+        # How many requests the last `_gather` sent.
+        self._requests = 0
+        # When each kind of poll is due.
+        self._fleet_at = self._signalled_at = self._view_at = self._list_at = self._rest_at = 0.0
+
+    async def round(self) -> None:
+        """Run the polls that are due. An outage is published, not raised."""
+        if self._runtime.now() >= self._fleet_at:
+            await self._read_fleet()
+        if self.follower.out_since is not None:
+            return
+        try:
+            if self.in_view and self._runtime.now() >= self._view_at:
+                await self._read_view()
+            if self._runtime.now() >= self._list_at:
+                await self._list()
+            if self._to_read and self._runtime.now() >= self._rest_at:
+                await self._read_next()
+        except HoldfastError:
+            self._fleet_at = 0.0
+
+    async def wait(self) -> None:
+        """Sleep until a poll is due, the engine signals a change, or other locks come into view."""
+        due = [self._fleet_at]
+        if self.follower.out_since is None:
+            due += [
+                self._list_at,
+                *([self._rest_at] if self._to_read else []),
+                *([self._view_at] if self.in_view else []),
+            ]
+        mailbox = self.follower.mailbox
+        signal = await self._runtime.wait_signal(mailbox, min(due))
+        while signal is not None:
+            if signal.key:
+                self._fleet_at = min(self._fleet_at, self._signalled_at)
+            else:
+                self._view_at = 0.0
+            signal = await self._runtime.wait_signal(mailbox, self._runtime.now())
+
+    async def _read_fleet(self) -> None:
+        """Read and publish elections, groups and partitions, and what has changed in them."""
+        began, first = self._runtime.now(), self.follower.view is None
+        try:
+            events = await self.follower.look()
+        except HoldfastError as wrong:
+            # An error, such as data of another release, is reported like an outage.
+            self.follower.trouble = str(wrong)
+            self.follower.out_since = self.follower.out_since or self._runtime.wall()
+            events = []
+        rest_s = 0.0 if first else self._add_cost("fleet", self._requests, began) / PART_SHARE
+        self._fleet_at = began + max(EVERY_S, rest_s)
+        self._signalled_at = began + max(SIGNALLED_S, rest_s)
+        if any(event.kind == "back" for event in events):
+            # Any lock may have changed during the outage.
+            self._to_read.clear()
+            self._complete, self._list_at = False, 0.0
+        out_since = self.follower.out_since
+        self._publish("engine", {"at": self._runtime.wall(), "out_since": out_since, "trouble": self.follower.trouble})
+        if events and not first:
+            self._publish("events", [event._asdict() for event in events])
+        if out_since is None and self.follower.view is not None:
+            self._publish_fleet(self.follower.view)
+
+    async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
+        """Read elections, groups and partitions. After the first call, only the partitions that move are read."""
+        began = self._runtime.now()
+        await self._session.call(self._engine.ping(), began + patience_s)
+        call_s: float | None = self._runtime.now() - began
+        if not self._listed:
+            # The first ping includes the time to connect.
+            call_s = None
+            await self._list()
+            await self._read([one for one in self._turnstiles.values() if one.kind == PART])
+        fleet = [one for one in self._turnstiles.values() if one.kind in FLEET]
+        snapshots = await look_at_turnstiles(self._session, fleet, patience_s)
+        addresses = sorted(one.address for one in fleet if one.kind in RECORDED)
+        cells = await read_records(self._session, addresses, patience_s)
+        moving = self._moving(self.follower.view.partitions if self.follower.view else ())
+        await self._read(moving, self._runtime.now() + patience_s)
+        self._requests = 1 + len(fleet) + len(addresses) + len(moving)
+        self._publish("times", [await self._sample(call_s)])
+        view = summarize(self._runtime.wall(), [*snapshots, *self._parts.values()], cells, lengths)
+        announcing = tuple(one for one in fleet if one.announces)
+        return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
+
+    def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
+        """Return the turnstiles of at most `BATCH` unsettled partitions, the least recently read first."""
+        moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
+        return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
+
+    def _publish_fleet(self, view: Overview) -> None:
+        """Publish ``view`` without its locks, which are sent separately."""
+        fleet = document(view, everything=True)
+        del fleet["locks"]
+        self._publish("places", {one["name"]: one.pop("places") for one in fleet["partitions"]})
+        self._publish("fleet", {"at": view.at, **fleet})
+
+    async def _sample(self, call_s: float | None) -> list[float | None]:
+        """Return a point for the charts: the time, ``call_s``, the time to take a lock, holders and waiters.
+
+        What is unknown is None.
+        """
+        lease_s = await self._time_lock() if self._probe and call_s is not None else None
+        counts = zip(*self._queues.values(), strict=True) if self._queues else ((0,), (0,))
+        held, waiting = (sum(one) if self._complete else None for one in counts)
+        return [self._runtime.wall(), call_s, lease_s, held, waiting]
+
+    async def _time_lock(self) -> float:
+        turnstile = Turnstile("lock", f"holdfast-console/{self._session.owner}", 1)
+        claim_state = self._session.new_claim_state(turnstile, 1, self._engine.capabilities.ttl_s or PROBE_TTL_S)
+        began = self._runtime.now()
+        if await leases.try_acquire(self._session, claim_state):
+            await self._session.release(claim_state)
+        return self._runtime.now() - began
+
+    async def _list(self) -> None:
+        """List the turnstiles without reading them, and publish the locks that are new or gone."""
+        began = self._runtime.now()
+        before, self._turnstiles = self._turnstiles, await self._pages()
+        found = list(self._turnstiles.values())
+        new = [one for one in found if one.address not in before]
+        gone = before.keys() - self._turnstiles.keys()
+        self._forget(gone)
+        unseen = [
+            {**lock_as_dict(Snapshot(one.kind, one.name, one.capacity)), "at": None} for one in new if is_lock(one)
+        ]
+        self._publish("locks", {"locks": unseen, "gone": sorted(gone)})
+        if not self._to_read:
+            others = [one for one in found if one.kind not in FLEET]
+            self._to_read = deque(sorted(others, key=lambda one: self._seen_at.get(one.address, 0.0)))
+        elif new:
+            self._to_read.extendleft(one for one in new if one.kind not in FLEET)
+        self._listed = True
+        self._complete |= not self._to_read
+        self._list_at = began + max(EVERY_S, self._add_cost("list", len(found) + 1, began) / PART_SHARE)
+        if any(one.kind in FLEET for one in new):
+            self._fleet_at = self._signalled_at
+
+    async def _pages(self) -> dict[str, Turnstile]:
+        """Return all turnstiles by address."""
+        found: dict[str, Turnstile] = {}
+        page = await self._session.call(self._engine.page(""))
+        while True:
+            found |= {one.turnstile.address: one.turnstile for one in page.found}
+            if not page.next:
+                return dict(sorted(found.items()))
+            page = await self._session.call(self._engine.page("", page.next))
+
+    async def _read_view(self) -> None:
+        began = self._runtime.now()
+        some = [self._turnstiles.get(one) or turnstile_at(one) for one in self.in_view[:BATCH]]
+        await self._read(some)
+        self._view_at = began + max(EVERY_S, self._add_cost("look", len(some), began) / PART_SHARE)
+
+    async def _read_next(self) -> None:
+        """Read the next batch in the slow sweep through all locks."""
+        began = self._runtime.now()
+        some = [self._to_read.popleft() for _ in range(min(BATCH, len(self._to_read)))]
+        await self._read(some)
+        cost_s = self._add_cost("look", len(some), began)
+        if not self._to_read:
+            self._complete = True
+        elif not self._complete:
+            self._rest_at = self._runtime.now() + cost_s / BUSY_SHARE
+
+    async def _read(self, turnstiles: Sequence[Turnstile], give_up_at: float | None = None) -> None:
+        """Read and publish the turnstiles. Raises `Unavailable` if there is no answer by ``give_up_at``."""
+        until = self._runtime.now() + self._session.patience_s if give_up_at is None else give_up_at
+        snapshots = await self._session.call_many([self._engine.look(one) for one in turnstiles], until)
+        now, at = self._runtime.now(), round(self._runtime.wall(), 3)
+        locks: list[dict[str, Any]] = []
+        gone: list[str] = []
+        for turnstile, snapshot in zip(turnstiles, snapshots, strict=True):
+            self._seen_at[turnstile.address] = now
+            if turnstile.kind == PART:
+                self._parts[turnstile.address] = snapshot
+            elif snapshot.claims:
+                self._turnstiles[turnstile.address] = turnstile
+                self._queues[turnstile.address] = len(snapshot.admitted), len(snapshot.waiting)
+                locks.append({**lock_as_dict(snapshot), "at": at})
+            else:
+                gone.append(turnstile.address)
+        deleted = [address for address in gone if address in self._turnstiles]
+        self._forget(gone)
+        if locks or deleted:
+            self._publish("locks", {"locks": locks, "gone": deleted})
+
+    def _forget(self, addresses: Iterable[str]) -> None:
+        for address in addresses:
+            for known in (self._turnstiles, self._parts, self._seen_at, self._queues):
+                known.pop(address, None)
+
+    def _add_cost(self, kind: str, count: int, began: float) -> float:
+        """Note the time of ``count`` requests sent at ``began``, and return an estimate of the engine's share of it."""
+        now = self._runtime.now()
+        took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
+        took_s.append((now - began) / max(1, count))
+        # Slower requests than the fastest include delays on this machine.
+        cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
+        if self._complete:
+            self._rest_at = max(self._rest_at, began) + cost_s / SHARE
+        return cost_s
+
+
+def turnstile_at(address: str) -> Turnstile:
+    """Return the turnstile of an address such as ``lock:invoice``. It is only for reading: its capacity is made up."""
+    kind, _, name = address.partition(":")
+    return Turnstile(kind, name, 1)
+
+
+def is_lock(turnstile: Turnstile) -> bool:
+    return turnstile.kind not in (*FLEET, PART)
+
+
+def unsettled(one: PartitionsStatus) -> list[int]:
+    """Return the partitions that have no owner, have one that has left, or are moving."""
+    gone = {portion.name for portion in one.portions if portion.member is None}
+    return [
+        place.partition
+        for place in one.places
+        if place.handing_over or not place.owner or place.owner in gone or place.wanted not in ("", place.owner)
+    ]

@@ -1,0 +1,185 @@
+"""Captures the output of one run of a job's command, so that it can be printed in one piece afterwards.
+
+The command writes to pipes, which a thread copies to temporary files. If it wrote to the files itself,
+``echo done > /dev/stderr`` would reopen one and erase the earlier output.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import subprocess
+import tempfile
+import threading
+from typing import IO
+
+from ...errors import HoldfastError
+
+STDOUT, STDERR = 1, 2
+
+PIECE_BYTES = 1 << 16
+
+PIPE_BYTES = 1 << 20
+"""The largest capacity that a pipe is assumed to have, even if a child enlarges it."""
+
+LEFT_S = 0.2
+"""How long a command's background processes, such as bash's ``>(…)``, get to finish their output after it ends."""
+
+POLL_MS = 200
+"""How often the copying thread checks whether it can exit."""
+
+
+class CapturedStream:
+    """A command's stdout or stderr in a temporary file.
+
+    ``entry`` is the descriptor to give to the command, and ``printed`` counts the bytes printed so far.
+    """
+
+    def __init__(self, files: contextlib.ExitStack) -> None:
+        # Append mode makes each write go to the end of the file, even while this process is reading from it.
+        self.file = files.enter_context(tempfile.TemporaryFile("a+b", buffering=0))  # noqa: SIM115
+        self.printed = 0
+        self.entry = self.file.fileno()
+        self.pipe: IO[bytes] | None = None  # the read end of the command's output pipe; None if absent or at EOF
+        self._entry: IO[bytes] | None = None
+        if os.name != "nt":  # Windows cannot poll pipes, and has no /dev/stdout
+            reading, self.entry = os.pipe()
+            os.set_blocking(reading, False)
+            self.pipe = files.enter_context(open(reading, "rb", buffering=0))  # noqa: SIM115
+            self._entry = files.enter_context(open(self.entry, "wb", buffering=0))  # noqa: SIM115
+
+    def close_entry(self) -> None:
+        """Close our copy of the pipe's write end, so that it ends once the command and its children close theirs."""
+        if self._entry is not None:
+            self._entry.close()
+
+    def take(self) -> None:
+        """Move what is in the pipe to the file, without blocking."""
+        for _ in range(PIPE_BYTES // PIECE_BYTES + 1):
+            if self.pipe is None:
+                return
+            try:
+                piece = os.read(self.pipe.fileno(), PIECE_BYTES)
+            except BlockingIOError:
+                return
+            if piece:
+                write(self.file.fileno(), piece)
+            else:
+                self.pipe = None
+
+    def unprinted(self) -> tuple[int, int]:
+        """Return the start and end of what is not printed yet, and count it as printed."""
+        start, self.printed = self.printed, os.fstat(self.file.fileno()).st_size
+        return start, self.printed
+
+    def pass_on(self, target: int) -> None:
+        """Let a background ``cat`` forward the rest to ``target``, so that it arrives even after this process exits."""
+        if self.pipe is not None:
+            os.set_blocking(self.pipe.fileno(), True)
+            # The shell exits at once, so `subprocess.run` does not wait for `cat`.
+            code = "exec 3<&0; command -p cat <&3 2>/dev/null &"
+            subprocess.run(["/bin/sh", "-c", code], stdin=self.pipe, stdout=target, check=False)
+            self.pipe = None
+
+
+class CapturedOutput:
+    """The stdout and stderr of one run of a job's command, captured in temporary files.
+
+    Raises `HoldfastError` if the output cannot be captured.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.target = STDOUT  # where the command's stdout is printed
+        self._error: OSError | None = None
+        self._copier = threading.Thread(target=self._copy, name="holdfast-output", daemon=True)
+        try:
+            with contextlib.ExitStack() as files:
+                self.stdout, self.stderr = CapturedStream(files), CapturedStream(files)
+                self._copier.start()
+                self._files = files.pop_all()
+        except (OSError, RuntimeError) as error:
+            raise HoldfastError(
+                f"the output of your command cannot be captured ({error}): use fewer --workers, because each "
+                "worker needs open files and a thread"
+            ) from error
+
+    def settle(self) -> bool:
+        """Collect the remaining output of a command that has exited.
+
+        Return True if more output may follow, because a background process of the command still has the pipes open.
+        """
+        self.stdout.close_entry()
+        self.stderr.close_entry()
+        self._copier.join(LEFT_S)
+        with self._lock:
+            self._take()
+            if self._error is not None:
+                raise cannot_keep(self._error) from self._error
+            return bool(self._open_pipes())
+
+    def print_rest(self) -> None:
+        """Print what the command's background processes have written, and forward whatever they write later."""
+        with self._lock:
+            self._take()
+            for stream, target in ((self.stderr, STDERR), (self.stdout, self.target)):
+                copy(stream.file, *stream.unprinted(), target)
+                stream.pass_on(target)
+
+    def close(self) -> None:
+        with self._lock:
+            self.stdout.pipe = self.stderr.pipe = None
+            self._files.close()
+
+    def _copy(self) -> None:
+        while True:
+            with self._lock:
+                self._take()
+                pipes = self._open_pipes()
+            if not pipes:
+                return
+            poll = select.poll()
+            for pipe in pipes:
+                poll.register(pipe, select.POLLIN)
+            poll.poll(POLL_MS)
+
+    def _take(self) -> None:
+        for stream in (self.stdout, self.stderr):
+            try:
+                stream.take()
+            except OSError as error:
+                # Only record the error: the pipes must still be drained, or the command would block on a full pipe.
+                self._error = error
+
+    def _open_pipes(self) -> list[int]:
+        return [stream.pipe.fileno() for stream in (self.stdout, self.stderr) if stream.pipe is not None]
+
+
+def cannot_keep(error: OSError) -> HoldfastError:
+    return HoldfastError(
+        f"the output of CMD cannot be kept in a temporary file: {error.strerror}; set TMPDIR to use another folder"
+    )
+
+
+def copy(source: IO[bytes], start: int, end: int, target: int) -> bytes:
+    """Copy from ``start`` to ``end``, and return the last byte."""
+    piece = b""
+    while start < end:
+        size = min(PIECE_BYTES, end - start)
+        if hasattr(os, "pread"):
+            piece = os.pread(source.fileno(), size, start)
+        else:
+            source.seek(start)
+            piece = source.read(size)
+        if not piece:
+            break
+        write(target, piece)
+        start += len(piece)
+    return piece[-1:]
+
+
+def write(target: int, data: bytes) -> None:
+    view = memoryview(data)
+    while view:
+        view = view[os.write(target, view) :]

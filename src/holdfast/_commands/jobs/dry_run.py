@@ -1,0 +1,67 @@
+"""The commands that a job would run, for ``holdfast each --dry-run``."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+
+from ...errors import Misuse
+from .command import JobCommand
+from .items import JobItem, take_batch
+from .job_input import JobInput
+from .publishing import read_block
+from .records import PARTITIONS, JobRecords
+from .report import JobSettings
+from .state import JobCounters, JobState
+
+
+def planned_commands(
+    records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
+) -> Iterator[list[bytes]]:
+    """Yield the command lines that one process alone would run, and change nothing.
+
+    ``given`` must be complete. Raises `Misuse` if an item is refused, or if ``settings`` do not fit the job.
+    """
+    for items in _planned_items(records, command, settings, given):
+        waiting = deque(items)
+        while waiting:
+            batch = [one.line for one in take_batch(waiting, command.batch, command.room)]
+            try:
+                yield command.arguments(batch)
+            except Misuse as wrong:
+                raise Misuse(f"{batch[0].decode(errors='surrogateescape')!r}: {wrong}") from wrong
+
+
+def _planned_items(
+    records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
+) -> Iterator[Iterable[JobItem]]:
+    """Yield the pending items in groups. As in a real run, no batch mixes groups."""
+    state = records.state()
+    job = None if state is None else records.count(state)
+    if state is None or job is None or (settings.again and given and job.items and not job.unfinished):
+        if command.batch == 1:
+            yield from ([one] for one in given.in_order())
+            return
+        partitions = settings.partitions or (PARTITIONS if state is None else state.partitions)
+        yield from (given.items_except((), partition, partitions) for partition in range(partitions))
+        return
+    records.check_partitions(state, settings.partitions)
+    for partition in range(state.partitions):
+        yield _left(records, state, job, partition, settings.retry_dead, given)
+
+
+def _left(
+    records: JobRecords, state: JobState, job: JobCounters, partition: int, retry_dead: bool, given: JobInput
+) -> Iterator[JobItem]:
+    """Yield a partition's pending items, with ``retry_dead`` its dead letters too, and then the new ones."""
+    known: list[bytes] = []
+    counters = job.counters[partition]
+    skips_dead = counters.dead(state.retrials) > 0 and not retry_dead
+    for number in range(1, job.published[partition].blocks + 1):
+        items = read_block(records, state, partition, number)[1]
+        known += [bytes.fromhex(one.id) for one in items]
+        if number > counters.finished_blocks or (retry_dead and counters.failed):
+            keys = [one.id for one in items] + ["!" + one.id for one in items if skips_dead]
+            found = records.outcome_cell(state, partition).read(keys).entries
+            yield from (one for one in items if one.id not in found and "!" + one.id not in found)
+    yield from given.items_except(known, partition, state.partitions)

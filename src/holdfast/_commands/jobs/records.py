@@ -1,0 +1,244 @@
+"""Reads and writes the cells of a job: its state, its items and their outcomes.
+
+A job has one cell for its state. Its items are split into partitions, and each partition has two more cells. The table
+lists the cells by name. JOB is the job's name, and P the partition's number. G is a number that rises whenever a
+finished job is rerun from scratch.
+
+    each2:job:JOB        The job's state. Written under the lock each:job:JOB.
+                         main value     a `JobState`
+                         entry "notes"  a `JobNotes`
+    each2:in:G:P:JOB     The input items, in numbered blocks. Written under the lock each:in:JOB.
+                         main value     a `PublishedInput`
+                         entry "N"      the items of block number N
+    each2:done:G:P:JOB   The outcomes. Written only by the partition's owner, under its lease.
+                         main value     a `PartitionCounters`
+                         entry "ID"     the item with this id is completed
+                         entry "!ID"    the item with this id has failed
+                         entry "#N"     some items of block number N have failed
+
+A read asks only for the entries of one block of items, so replies stay small even for a huge job. The job's
+name comes last so that two jobs can never share a cell. The 2 in the cells' names is the version of this
+layout; lock names have no version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+
+from ..._runtime.threads import drive
+from ...core.locks.options import ttl_of
+from ...core.partitions.assigner import reassign
+from ...core.partitions.assignment import Assignment
+from ...core.partitions.membership import member_turnstile, partition_turnstile
+from ...errors import Misuse
+from ...model import Change, Turnstile, check_name
+from ...sync import Cell, Client, Group, Lock, Partitions, Share
+from .notes import JobNotes
+from .state import JobCounters, JobState, PartitionCounters, PublishedInput
+
+PARTITIONS = 64
+MAX_PARTITIONS = 16_384
+
+NOTES = "notes"
+
+
+class JobRecords:
+    """The cells, locks and groups of one job."""
+
+    def __init__(self, client: Client, job: str, ttl_s: float | None = None) -> None:
+        check_name(job, "job's name")
+        check_name(f"each2:done:{1 << 40}:{1 << 16}:{job}", "job name with its prefix")
+        self.client = client
+        self.job = job
+        self.ttl_s = ttl_of(client.capabilities, ttl_s)
+
+    def state(self) -> JobState | None:
+        """Read the job's state, or return None if the job does not exist."""
+        value = self._job_cell().read([]).value
+        return None if value is None else JobState.load(value)
+
+    def existing_state(self) -> JobState:
+        """Read the job's state. Raises `Misuse` if the job does not exist."""
+        state = self.state()
+        if state is None:
+            raise Misuse(f"there is no job {self.job!r} on this engine: check its name, --engine and --namespace")
+        return state
+
+    def enter(
+        self,
+        partitions: int | None,
+        join: Callable[[JobState], Share],
+        *,
+        has_input: bool = False,
+        again: bool = False,
+        retry_dead: bool = False,
+        command: str = "",
+    ) -> tuple[JobState, Share]:
+        """Create the job if need be, call ``join(state)`` under the job's lock, and return the state and that result.
+
+        ``again`` reruns a finished job from scratch, unless it has members. Raises `Misuse` if the job has a different
+        number of ``partitions``.
+        """
+        with self.lock("job") as lease:
+            opened = self._job_cell().open(lease)
+            stored = None if opened.value is None else JobState.load(opened.value)
+            state = stored or JobState(partitions or PARTITIONS)
+            if state.old is not None:
+                # The process that began a rerun may have died while it deleted the old generation.
+                self._delete_generation(*state.old)
+                state = replace(state, old=None)
+            others = self.members(state).members()
+            if stored is not None and again and not others and self._is_finished(state):
+                state = replace(
+                    state,
+                    partitions=partitions or state.partitions,
+                    generation=state.generation + 1,
+                    old=(state.generation, state.partitions),
+                )
+            self.check_partitions(state, partitions)
+            if not others or state.stop:
+                state = replace(state, session=state.session + 1, stop="")
+            state = replace(state, inputs=state.inputs + has_input, retrials=state.retrials + retry_dead)
+            # With this digest, later members notice that their command differs.
+            begins = stored is None or state.generation != stored.generation
+            notes = [Change(NOTES, JobNotes(state.generation, command).dump())] if begins else []
+            opened.put(state.dump(), notes)
+            if state.old is not None:
+                self._delete_generation(*state.old)
+            return state, join(state)
+
+    def check_partitions(self, state: JobState, partitions: int | None) -> None:
+        """Raise `Misuse` unless ``partitions`` is None or the job's number of partitions."""
+        if partitions is not None and partitions != state.partitions:
+            raise Misuse(
+                f"job {self.job!r} has {state.partitions} partitions, not {partitions}, and this number "
+                f"cannot be changed: give --partitions {state.partitions}, or leave it out"
+            )
+
+    def stop(self, session: int, why: str) -> None:
+        """Tell all members to stop, unless the job has been restarted since the run ``session``."""
+        with self.lock("job") as lease:
+            opened = self._job_cell().open(lease)
+            if opened.value is not None:
+                state = JobState.load(opened.value)
+                if state.session == session and not state.stop:
+                    opened.put(replace(state, stop=why).dump())
+
+    def notes(self, state: JobState) -> JobNotes:
+        """Read the job's notes. Those of another generation are ignored."""
+        return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
+
+    def change_notes(self, state: JobState, change: Callable[[JobNotes], JobNotes]) -> None:
+        """Replace the notes with ``change(notes)``, unless the job has been rerun from scratch since ``state``."""
+        with self.lock("job") as lease:
+            opened = self._job_cell().open(lease)
+            if opened.value is not None and JobState.load(opened.value).generation == state.generation:
+                notes = JobNotes.load(opened.entries([NOTES]).get(NOTES), state)
+                opened.set(NOTES, change(notes).dump())
+
+    def members(self, state: JobState) -> Partitions:
+        return self.client.partitions(self._group_name, state.partitions, self.ttl_s)
+
+    def reassign(self, state: JobState, change: Callable[[Assignment], Assignment]) -> None:
+        session = self.client.session
+        group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
+        drive(reassign(session, group, self.ttl_s, change, f"{session.owner} passed work on"))
+
+    @property
+    def _group_name(self) -> str:
+        return f"each:{self.job}"
+
+    def publishers(self) -> Group:
+        """Return the group of processes that still publish items. The job cannot finish until it is empty."""
+        return self.client.group(f"each:publishing:{self.job}")
+
+    def delete_unused(self) -> int:
+        """Delete the job with all its records, and return how many items it had.
+
+        Raises `Misuse` if the job does not exist, or if any process is still working on it.
+        """
+        self.existing_state()  # so that a mistyped name leaves no queue behind
+        with self.lock("job"):
+            state = self.existing_state()
+            members = len(self.members(state).members()) or len(self.publishers().members())
+            if members:
+                raise Misuse(f"job {self.job!r} is running in {members} processes: end them before you delete it")
+            items = sum(published.fingerprint.items for _, published in self.published(state))
+            self.delete()
+        self._forget_turnstiles(state)
+        return items
+
+    def _forget_turnstiles(self, state: JobState) -> None:
+        """Delete the job's empty queues, which a document store would keep for an hour."""
+        session, name = self.client.session, self._group_name
+        if (forget := getattr(session.engine, "forget", None)) is not None:
+            turnstiles = [partition_turnstile(name, partition) for partition in range(state.partitions)]
+            turnstiles += [Turnstile(kind, name, 1) for kind in ("partitions", "assign")]
+            turnstiles += [Turnstile("lock", f"each:{what}:{self.job}", 1) for what in ("job", "in")]
+            turnstiles.append(Turnstile("group", f"each:publishing:{self.job}", 1))
+            drive(session.call_many([forget(turnstile) for turnstile in turnstiles]))
+
+    def delete(self) -> None:
+        """Delete all data of the job. All its members must have stopped."""
+        state = self.state()
+        if state is not None:
+            for generation, partitions in [(state.generation, state.partitions), *([state.old] if state.old else [])]:
+                self._delete_generation(generation, partitions)
+            session = self.client.session
+            group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
+            drive(session.call(session.engine.drop(group.address)))
+            self._job_cell().drop()
+
+    def count(self, state: JobState, known: JobCounters | None = None) -> JobCounters:
+        """Read the counters of each partition, except those that were finished in ``known``, an earlier result."""
+        numbers = None if known is None else known.unfinished
+        counters = dict(enumerate(known.counters)) if known is not None else {}
+        published = dict(enumerate(known.published)) if known is not None else {}
+        # Items can be added at any time, so read the total last. An outdated total could make the job look finished.
+        counters |= {p: PartitionCounters.load(value) for p, value in self._values(self._outcome_name, state, numbers)}
+        published |= dict(self.published(state, numbers))
+        return JobCounters(tuple(published.values()), tuple(counters.values()), state.retrials)
+
+    def published(
+        self, state: JobState, partitions: Sequence[int] | None = None
+    ) -> Iterator[tuple[int, PublishedInput]]:
+        """Read (partition, `PublishedInput`) for ``partitions``, or for all if that is None."""
+        return ((p, PublishedInput.load(value)) for p, value in self._values(self._input_name, state, partitions))
+
+    def _values(
+        self, name: Callable[[JobState, int], str], state: JobState, partitions: Sequence[int] | None
+    ) -> Iterator[tuple[int, bytes | None]]:
+        numbers = range(state.partitions) if partitions is None else partitions
+        session = self.client.session
+        found = drive(session.call_many([session.engine.read(name(state, p), []) for p in numbers]))
+        return ((p, one.value) for p, one in zip(numbers, found, strict=True))
+
+    def _is_finished(self, state: JobState) -> bool:
+        counters = self.count(state)
+        return counters.items > 0 and not counters.unfinished
+
+    def lock(self, what: str) -> Lock:
+        """Return a lock of the job: "job" protects its state, and "in" its input."""
+        return self.client.lock(f"each:{what}:{self.job}", ttl_s=self.ttl_s)
+
+    def input_cell(self, state: JobState, partition: int) -> Cell:
+        return self.client.cell(self._input_name(state, partition))
+
+    def outcome_cell(self, state: JobState, partition: int) -> Cell:
+        return self.client.cell(self._outcome_name(state, partition))
+
+    def _job_cell(self) -> Cell:
+        return self.client.cell(f"each2:job:{self.job}")
+
+    def _input_name(self, state: JobState, partition: int) -> str:
+        return f"each2:in:{state.generation}:{partition}:{self.job}"
+
+    def _outcome_name(self, state: JobState, partition: int) -> str:
+        return f"each2:done:{state.generation}:{partition}:{self.job}"
+
+    def _delete_generation(self, generation: int, partitions: int) -> None:
+        state = JobState(partitions, generation)
+        session = self.client.session
+        names = [name(state, p) for p in range(partitions) for name in (self._input_name, self._outcome_name)]
+        drive(session.call_many([session.engine.drop(name) for name in names]))

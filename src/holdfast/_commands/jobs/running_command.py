@@ -1,0 +1,158 @@
+"""One run of a job's command."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import subprocess
+import threading
+import time
+from collections.abc import Generator, Mapping, Sequence
+from dataclasses import dataclass
+
+from ...errors import LeaseLost, Misuse
+from ...sync import Lease
+from ..processes.cannot_start import CannotStart
+from ..processes.child import Child, Limits, shell_code
+from ..processes.process_table import PACE_S
+from ..processes.signals import SIGNALS
+from ..processes.supervisor import SUPERVISOR
+from .collecting import collect
+from .command import JobCommand
+
+GRACE_S = 5.0
+"""How long a command may take to end after SIGTERM before it gets SIGKILL."""
+
+TIMED_OUT = 124
+"""The exit code of a command that timed out, as with timeout(1)."""
+
+
+@dataclass(frozen=True)
+class CommandOutcome:
+    """How a run ended. ``outputs`` has what was collected for each item, and ``cut`` the indexes of the truncated ones.
+
+    ``stopped`` says that holdfast ended it, so that it counts for nothing. ``note`` is an error message, which a
+    success has too if its output could not be collected.
+    """
+
+    code: int
+    outputs: tuple[str, ...] = ()
+    cut: tuple[int, ...] = ()
+    stopped: bool = False
+    note: str = ""
+    # Whether a single item is too long for the system, which no retry changes.
+    too_long: bool = False
+
+
+class RunningCommand:
+    """One run of a job's command, which is stopped before ``lease`` ends.
+
+    Any thread may call `stop` at any time. If that happens before `run`, the command never starts.
+    """
+
+    def __init__(self, command: JobCommand, lease: Lease | None = None) -> None:
+        self._limits = None if lease is None else Limits(lease, GRACE_S)
+        self._command = command
+        self._lock = threading.Lock()
+        self._child: Child | None = None
+        self._stopped = False
+        self._timed_out = False
+
+    def run(
+        self,
+        lines: Sequence[bytes],
+        environment: Mapping[str, str],
+        stdout: int | None = None,
+        stderr: int | None = None,
+    ) -> CommandOutcome:
+        """Run the command for the items ``lines``, and wait for it.
+
+        ``stdout`` and ``stderr`` are file descriptors, by default those of this process. Raises `CannotStart` if no
+        item could ever be run, for example because the program is missing.
+        """
+        try:
+            arguments = self._command.arguments(lines)
+        except Misuse as wrong:
+            return CommandOutcome(126, note=str(wrong))
+        limits = self._limits
+        while limits is not None and limits.spare_s <= 0 and not self._stopped:  # It would be stopped at once.
+            if not limits.lease.is_held:
+                self.stop()
+            time.sleep(PACE_S)
+        with self._lock:
+            if self._stopped:
+                return CommandOutcome(0, stopped=True)
+            try:
+                child = self._child = SUPERVISOR.start(
+                    arguments,
+                    {**self._command.environment, **environment},
+                    limits,
+                    self._command.inherited_files,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.PIPE if self._command.collect else stdout,
+                    stderr=stderr,
+                )
+            except OSError as error:
+                return self._not_started(arguments[0], len(lines), error)
+            except LeaseLost:
+                return CommandOutcome(0, stopped=True)
+        outputs: tuple[str, ...] = ()
+        cut: tuple[int, ...] = ()
+        note = ""
+        with self._time_limit():
+            if (pipe := child.process.stdout) is not None:
+                with pipe:
+                    outputs, cut, note = collect(pipe, len(lines), child.has_ended)
+            code = SUPERVISOR.wait(child, GRACE_S)
+        # The signal that ends this process may have reached the command too, which can then exit with any code.
+        is_interrupted = child.gone is not None and (code != 0 or child.shares_group) and SIGNALS.asks_to_end()
+        if self._stopped or child.is_cut_off or is_interrupted:
+            return CommandOutcome(code, stopped=True)
+        if self._timed_out:
+            return CommandOutcome(TIMED_OUT, note=f"timed out after {self._command.timeout_s:g} s")
+        if code != 0:
+            return CommandOutcome(shell_code(code))
+        return CommandOutcome(0, outputs, cut, note=note)
+
+    @contextlib.contextmanager
+    def _time_limit(self) -> Generator[None]:
+        if self._command.timeout_s is None:
+            yield
+            return
+        timer = threading.Timer(self._command.timeout_s, self._time_out)
+        timer.daemon = True
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def _time_out(self) -> None:
+        with self._lock:
+            self._timed_out = self._end()
+
+    def stop(self) -> None:
+        """Stop the command and all that it started. If it has ended already, its outcome stays."""
+        with self._lock:
+            self._stopped = self._stopped or self._child is None or self._timed_out or self._end()
+
+    def kill(self) -> None:
+        """Stop the command without a grace, or cut short the grace of a stop."""
+        self.stop()
+        if self._child is not None and self._child.gone is not None:
+            SUPERVISOR.stop(self._child, 0.0)
+
+    def _end(self) -> bool:
+        if self._child is None or self._child.has_ended():
+            return False
+        SUPERVISOR.stop(self._child, GRACE_S)
+        return True
+
+    def _not_started(self, name: bytes, items: int, error: OSError) -> CommandOutcome:
+        """Return the failure to start the program ``name``, or raise `CannotStart` if every item would fail so."""
+        trouble = CannotStart(os.fsdecode(name), error)
+        depends_on_items = self._command.placeholder in self._command.argv[0]
+        if not depends_on_items and isinstance(error, (FileNotFoundError, PermissionError)):
+            raise trouble from error
+        return CommandOutcome(trouble.code, note=str(trouble), too_long=items == 1 and error.errno == errno.E2BIG)

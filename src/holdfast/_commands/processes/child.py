@@ -1,0 +1,131 @@
+"""One command that runs under a lease, and the times at which it gets SIGTERM and SIGKILL."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import subprocess
+import threading
+from typing import NamedTuple
+
+from ..._util.clock import monotonic
+from ...core.claim_state import ClaimState
+from ...sync import Lease
+from .process_table import Family, ProcessTable, tick
+
+LATE_S = 2.0
+"""The most that is left of a command's grace once its lock was taken away, since its successor runs already."""
+
+EVICTED_GRACE_S = 10.0
+"""The longest grace while an eviction waits for the command."""
+
+EVICTED: set[ClaimState] = set()
+"""The leases that this process was asked to give up."""
+
+
+class Limits(NamedTuple):
+    """A command's lease, and its time between SIGTERM and SIGKILL.
+
+    Unless ``is_late_allowed``, it gets no such time once the lease is lost or holdfast is killed.
+    """
+
+    lease: Lease
+    grace_s: float
+    is_late_allowed: bool = True
+
+    @property
+    def claim_state(self) -> ClaimState:
+        return self.lease._claim_state  # pyright: ignore[reportPrivateUsage]
+
+    @property
+    def is_evicted(self) -> bool:
+        return bool(EVICTED) and self.claim_state in EVICTED
+
+    @property
+    def _ttl_s(self) -> float:
+        return self.claim_state.claim.ttl_s
+
+    @property
+    def margin_s(self) -> float:
+        """How long before the lease's end the command is killed."""
+        return min(0.5, self._ttl_s / 20)
+
+    @property
+    def spare_s(self) -> float:
+        """The time until the lease is so short that the command has to be stopped.
+
+        Of a TTL, a third passes before a renewal, a third is for its retries, and a third at most for the grace.
+        """
+        if self.is_evicted:
+            return 0.0
+        return self.lease.remaining_s - min(self.grace_s, self._ttl_s / 3) - 2 * self.margin_s
+
+
+class Child:
+    """A command that the `Supervisor` runs. ``is_cut_off`` says that it was stopped because of its lease."""
+
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, mark: str, limits: Limits | None, *, shares_group: bool) -> None:
+        self.mark = mark
+        self.limits = limits
+        self.shares_group = shares_group
+        self.pid = 0  # until it is started
+        self.since = tick()
+        self.is_cut_off = False
+        self.is_killed = False
+        self.deadline = math.inf  # by when it has to be gone, by the last that was known of its lease
+        self.kill_at = math.inf
+        self.family: Family | None = None  # set when its stop begins
+        self.gone: threading.Event | None = None  # likewise
+        self._short_since = math.inf
+
+    def has_ended(self) -> bool:
+        """Return whether the command itself has ended. Its exit code stays for the thread that waits for it."""
+        if self.process.returncode is not None or not hasattr(os, "waitid"):
+            return self.process.poll() is not None
+        try:
+            return os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+        except ChildProcessError:
+            return True
+
+    def send(self, signum: int) -> None:
+        """Send a signal to the command itself. `Popen.send_signal` could take its exit code from the waiting thread."""
+        if self.process.returncode is None:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.kill(self.pid, signum)
+
+    def follow_lease(self) -> float:
+        """Update the deadline. Return the seconds until the command has to be stopped, which is now at 0 or less."""
+        if self.limits is None:
+            return math.inf
+        now, margin_s = monotonic(), self.limits.margin_s
+        left_s, spare_s = self.limits.lease.remaining_s, self.limits.spare_s
+        if not left_s:
+            self.deadline = min(self.deadline, now + LATE_S * self.limits.is_late_allowed)
+            return 0.0
+        self.deadline = now + left_s - margin_s
+        if spare_s > 0:
+            self._short_since = math.inf
+            return spare_s
+        # After a pause of this process, the renewer needs a moment.
+        self._short_since = min(self._short_since, now)
+        return min(self._short_since + margin_s, self.deadline) - now
+
+    def end(self, table: ProcessTable | None) -> bool:
+        """Take the next step of the stop. Return whether nothing of the command is left."""
+        assert self.family is not None
+        if os.name == "nt":
+            with contextlib.suppress(PermissionError):  # it is exiting already
+                self.process.terminate()
+            return self.has_ended()
+        kills = monotonic() >= min(self.kill_at, self.deadline)
+        self.is_killed = self.is_killed or (kills and not self.has_ended())
+        # Without a table, a zombie that nobody collects looks like a running process for ever.
+        return self.family.end(table, kills=kills) or (table is None and kills and self.has_ended())
+
+
+def shell_code(returncode: int) -> int:
+    """Convert an exit code of `subprocess` to a shell's, which is 128 + n after signal n."""
+    return returncode if returncode >= 0 else 128 - returncode

@@ -1,0 +1,129 @@
+"""Runs a command while holding a lock, like ``flock`` across machines. POSIX only."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import sys
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import Self
+
+from ..._util.clock import monotonic
+from ...errors import HoldfastError, LeaseLost, Misuse, Unsupported
+from ...sync import Client
+from .cannot_start import CannotStart
+from .child import Child, Limits, shell_code
+from .environment import environment_for_command, inherited_files
+from .run_lock import RunLock
+from .signals import handling, signals_named, terminal_group
+from .supervisor import SUPERVISOR
+
+FORWARDED = signals_named("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
+FROM_TERMINAL = signals_named("SIGINT", "SIGQUIT")
+
+INSIST_S = 1.0
+"""How long after a signal that ends the wait further ones are ignored, so that the claim can leave the queue."""
+
+
+def run(
+    client: Client,
+    name: str,
+    command: Sequence[str],
+    tell: Callable[[str], None],
+    *,
+    holders: int | None = 1,
+    ttl_s: float | None = None,
+    timeout_s: float | None,
+    grace_s: float = 10.0,
+) -> int:
+    """Run ``command`` while holding the lock ``name``, and return the command's exit code.
+
+    ``holders`` and ``tell`` are as for `RunLock`. A signal during the wait ends this process with 128 + its number;
+    later ones are forwarded to the command.
+
+    Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
+    """
+    if os.name != "posix":
+        raise Unsupported("`holdfast run` needs a system with POSIX signals, to stop CMD if the lease is lost")
+    if not 0 <= grace_s < math.inf:
+        raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
+    lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
+    client.ping()
+    # Catch POSIX signals only from here on. Before this point no lock is held, so a signal may simply kill the process.
+    with SUPERVISOR.in_charge(client, is_single=True), _Signals() as signals:
+        lease, token = lock.acquire(timeout_s)
+        with lease:  # the end of this block raises LeaseLost if the lease was lost
+            signals.queue_for_child()
+            environment = {**environment_for_command(), "HOLDFAST_TOKEN": str(token), "HOLDFAST_NAME": name}
+            try:
+                child = SUPERVISOR.start(command, environment, Limits(lease, grace_s), inherited_files())
+            except OSError as error:
+                raise CannotStart(command[0], error) from error
+            signals.forward_to(child)
+            code = SUPERVISOR.wait(child, grace_s)
+            if child.is_cut_off and lease.is_held:
+                with contextlib.suppress(HoldfastError):
+                    lease.release()
+                raise LeaseLost(f"the command was stopped, because lock:{name} could not be renewed in time")
+            if child.gone is None and SUPERVISOR.has_left_processes(child):
+                tell(
+                    "the command has ended and its lock is being released, but processes that it started are "
+                    "still running"
+                )
+    return shell_code(code)
+
+
+class _Signals:
+    """The signal handlers of `run`: a signal ends the wait for the lock, or is forwarded to the command."""
+
+    def __init__(self) -> None:
+        self._child: Child | None = None
+        # OS signals received while the child process was starting, to forward later.
+        self._pending: list[int] | None = None
+        self._ended_by: int | None = None
+        self._force_exit_at = math.inf
+        self._handling = contextlib.ExitStack()
+
+    def queue_for_child(self) -> None:
+        """Keep signals for the command that is about to start, or exit if one has arrived already."""
+        self._pending = []
+        if self._ended_by is not None:
+            # Python ignores the SystemExit of a handler that ran inside a finalizer.
+            sys.exit(128 + self._ended_by)
+
+    def forward_to(self, child: Child) -> None:
+        self._child = child
+        for signum in self._pending or ():
+            child.send(signum)
+
+    def _handle(self, signum: int, frame: object) -> None:
+        if self._child is not None:
+            if signum not in FROM_TERMINAL or not _is_in_foreground(self._child):  # else it has got the signal too
+                self._child.send(signum)
+        elif self._pending is not None:
+            self._pending.append(signum)
+        elif monotonic() >= self._force_exit_at:
+            os._exit(128 + signum)
+        elif self._ended_by is None:
+            self._ended_by = signum
+            self._force_exit_at = monotonic() + INSIST_S
+            sys.exit(128 + signum)
+
+    def __enter__(self) -> Self:
+        self._handling.enter_context(handling(FORWARDED, self._handle))
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._handling.close()
+
+
+def _is_in_foreground(child: Child) -> bool:
+    """Return whether the terminal's signals reach the command. One such as ``timeout`` leaves this process's group."""
+    try:
+        return terminal_group() == os.getpgrp() == os.getpgid(child.pid)
+    except ProcessLookupError:
+        return False

@@ -1,0 +1,179 @@
+"""The lock of ``holdfast run``, which is exclusive or shared."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import socket
+from collections.abc import Callable
+from dataclasses import replace
+from typing import NamedTuple
+
+from ..._runtime.threads import drive
+from ..._util.clock import monotonic
+from ...core.locks import options as lock_options
+from ...core.locks.options import LockSpec
+from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported
+from ...model import UNBOUNDED, ClaimView, Turnstile
+from ...sync import Client, Lease
+from ...sync.lock import Lock
+from .process_table import ancestors
+
+JOINING = b"holdfast run: joins those that share the lock"
+"""The payload of a claim that holds the mutex only for a moment, on its way to the shared lock."""
+
+JOINING_S = 2.0
+"""How long a reader may wait for the mutex even with a timeout of 0.
+
+Readers pass it one by one, so those that start together would otherwise make each other fail.
+"""
+
+MOST_HOLDERS = 10_000
+UNCOUNTED = 1 << 14
+"""The permits set aside for commands with ``holders=None``, which take one each.
+
+A command with ``holders=4`` takes a quarter of the others.
+"""
+
+
+class HeldLock(NamedTuple):
+    """The lease to keep, and the token to give to the command."""
+
+    lease: Lease
+    token: int
+
+
+class RunLock:
+    """A lock for one writer (``holders=1``), or for up to ``holders`` readers; None means no limit.
+
+    ``tell`` gets a message if the command has to wait.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        name: str,
+        tell: Callable[[str], None],
+        *,
+        holders: int | None = 1,
+        ttl_s: float | None = None,
+    ) -> None:
+        engine = client.capabilities
+        if holders is not None and not 1 <= holders <= MOST_HOLDERS:
+            raise Misuse(f"a lock can be shared by 1 to {MOST_HOLDERS:,} holders at once, not {holders}")
+        if holders != 1 and not engine.weighted:
+            raise Unsupported(
+                f"the {engine.engine} engine does not support locks with more than one holder at a time: use "
+                "another engine to share a lock among several commands"
+            )
+        ttl_s = lock_options.ttl_of(engine, ttl_s)
+        self._client = client
+        self._tell = tell
+        self._is_alone = holders == 1
+        # All take this mutex, `client.lock(name)`, for their token. A writer keeps it.
+        self._lock = lock_options.mutex(engine, name, {"ttl_s": ttl_s, "payload": b"" if self._is_alone else JOINING})
+        # Readers hold permits of `shared:NAME`. A writer waits for them by asking for all permits.
+        self._share: LockSpec | None = None
+        if engine.weighted:
+            whole = lock_options.writer(engine, name, {"ttl_s": ttl_s})
+            weight = 1 if holders is None else UNBOUNDED if holders == 1 else (UNBOUNDED - UNCOUNTED) // holders
+            self._share = replace(whole, turnstile=replace(whole.turnstile, kind="shared"), weight=weight)
+
+    def acquire(self, timeout_s: float | None) -> HeldLock:
+        """Acquire the lock, or raise `AcquireTimeout`, which names the holders."""
+        lock_options.check_timeout(timeout_s)
+        until = math.inf if timeout_s is None else monotonic() + timeout_s
+        while True:
+            held = self._take_alone(until) if self._is_alone else self._join(until)
+            if held is not None:
+                return held
+
+    def _take_alone(self, until: float) -> HeldLock | None:
+        """Take the mutex, which keeps newcomers out, and wait for the readers. Return None if it was lost meanwhile."""
+        share = self._share
+        if share is not None and monotonic() >= until and self._claims(share.turnstile):
+            # A doomed attempt would only get in the way of others.
+            raise self._not_acquired()
+        lease = self._take(self._lock, until)
+        try:
+            if share is not None and self._claims(share.turnstile):
+                self._take(share, until).release()
+        except BaseException:
+            with contextlib.suppress(HoldfastError):
+                lease.release()
+            raise
+        return HeldLock(lease, lease.token) if lease.is_held else None
+
+    def _join(self, until: float) -> HeldLock | None:
+        """Become a reader while the mutex keeps writers out. Return None if it was lost meanwhile."""
+        assert self._share is not None
+        lease = self._take(self._lock, until)
+        try:
+            share = self._take(self._share, until)
+            if lease.is_held:
+                return HeldLock(share, lease.token)
+            share.release()
+            return None
+        finally:
+            with contextlib.suppress(LeaseLost):
+                lease.release()
+
+    def _take(self, spec: LockSpec, until: float) -> Lease:
+        """Acquire ``spec`` by the time ``until``. If it is busy, tell who holds it."""
+        lock = Lock(self._client, spec)
+        lease = lock.try_acquire()
+        if lease is not None:
+            return lease
+        if monotonic() >= until and spec is self._lock and not self._is_alone and self._is_busy_only_briefly():
+            until = monotonic() + JOINING_S
+        left_s = until - monotonic()
+        if left_s > 0:
+            if left_s == math.inf and self._is_held_by_ancestor():
+                raise Misuse(
+                    f"{self._lock.turnstile.address} is held by an outer `holdfast run` (an ancestor "
+                    "process), so waiting for it would deadlock: use another lock name, or run the inner "
+                    "command without holdfast"
+                )
+            if holders := self._holders():
+                self._tell(f"waiting for {self._lock.turnstile.address}, held by {holders}")
+            with contextlib.suppress(AcquireTimeout):
+                return lock.acquire(None if left_s == math.inf else left_s)
+        raise self._not_acquired()
+
+    def _is_held_by_ancestor(self) -> bool:
+        turnstile = self._lock.turnstile
+        if os.environ.get("HOLDFAST_NAME") != turnstile.name:
+            return False
+        token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
+        owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
+        # The token alone proves nothing, since it could be an election's.
+        return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
+
+    def _is_busy_only_briefly(self) -> bool:
+        """Return whether only joining readers are ahead: no writer, and no reader that waits for a permit."""
+        assert self._share is not None
+        return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(
+            claim.admitted for claim in self._claims(self._share.turnstile)
+        )
+
+    def _not_acquired(self) -> AcquireTimeout:
+        holders = self._holders()
+        why = f": held by {holders}" if holders else " in time"
+        return AcquireTimeout(f"{self._lock.turnstile.address} was not acquired{why}")
+
+    def _holders(self) -> str:
+        """Return the holders for a message, or "" if they are unknown."""
+        claims: list[ClaimView] = []
+        with contextlib.suppress(HoldfastError):
+            for spec in (self._lock, self._share):
+                claims += () if spec is None else self._claims(spec.turnstile)
+        ours = self._client.session.claim_states
+        owners = [
+            claim.owner for claim in claims if claim.admitted and claim.payload != JOINING and claim.id not in ours
+        ]
+        return ", ".join(owners[:3]) + (f" and {len(owners) - 3} more" if len(owners) > 3 else "")
+
+    def _claims(self, turnstile: Turnstile) -> tuple[ClaimView, ...]:
+        session = self._client.session
+        return drive(session.call(session.engine.look(turnstile))).claims

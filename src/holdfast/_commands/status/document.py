@@ -1,0 +1,133 @@
+"""The status of an engine as JSON, for ``holdfast status --json`` and for the console."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from ...model import ClaimView, Snapshot
+from .members import MemberStatus
+from .overview import Overview
+from .partitions import PartitionsStatus
+
+
+def document(view: Overview, everything: bool = False) -> dict[str, Any]:
+    """Return ``view`` as a dict for JSON. With ``everything``, it has the owner of each partition."""
+    return {
+        "elections": [
+            {
+                "name": one.name,
+                "leader": one.leader
+                and {
+                    **member_as_dict(one.leader),
+                    "since_s": one.since_s and round(one.since_s, 3),
+                    "state": one.state,
+                    "payload": text(one.payload),
+                },
+                "candidates": [member_as_dict(member) for member in one.candidates],
+            }
+            for one in view.elections
+        ],
+        "groups": [
+            {"name": group.name, "members": [member_as_dict(member) for member in group.members]}
+            for group in view.groups
+        ],
+        "partitions": [partitions_as_dict(one, everything) for one in view.partitions],
+        "locks": [lock_as_dict(snapshot) for snapshot in view.locks],
+        "failovers": [
+            {
+                "kind": one.kind,
+                "name": one.name,
+                "at": round(one.at, 3),
+                "what": one.change.what,
+                "why": one.change.why,
+                "by": one.change.by,
+                "took_s": round(one.change.took_s, 3),
+                "steps": [{"at": step.at, "what": step.what} for step in one.change.steps],
+            }
+            for one in view.failovers
+        ],
+    }
+
+
+def claim_as_dict(claim: ClaimView) -> dict[str, Any]:
+    return {
+        "owner": claim.owner,
+        "token": claim.token,
+        "weight": claim.weight,
+        "admitted": claim.admitted,
+        "age_s": round(claim.age_s, 3),
+        "remaining_s": round(claim.remaining_s, 3),
+        "id": claim.id,
+    }
+
+
+def member_as_dict(member: MemberStatus) -> dict[str, Any]:
+    return {**claim_as_dict(member.claim), "health": member.health, "payload": text(member.claim.payload)}
+
+
+def lock_as_dict(snapshot: Snapshot) -> dict[str, Any]:
+    return {
+        "kind": snapshot.kind,
+        "name": snapshot.name,
+        "capacity": snapshot.capacity,
+        "holders": len(snapshot.admitted),
+        "waiting": len(snapshot.waiting),
+        "claims": [{**claim_as_dict(claim), "payload": text(claim.payload)} for claim in snapshot.claims],
+    }
+
+
+def partitions_as_dict(one: PartitionsStatus, everything: bool) -> dict[str, Any]:
+    fields: dict[str, Any] = {
+        "name": one.name,
+        "count": one.count,
+        "epoch": one.epoch,
+        "members": [
+            {
+                "name": portion.name,
+                "owner": portion.owner,
+                "owned": portion.owned,
+                "wanted": portion.wanted if one.epoch else None,
+                "leaving": portion.leaving,
+                "load": portion.load,
+                "claim": portion.member and {**claim_as_dict(portion.member.claim), "health": portion.member.health},
+            }
+            for portion in one.portions
+        ],
+        "handing_over": [partition.partition for partition in one.handed_over],
+        "unowned": [partition.partition for partition in one.unowned],
+        "declined": {str(partition): list(names) for partition, names in one.declined.items()},
+    }
+    if everything:
+        fields["places"] = [
+            {
+                "partition": partition.partition,
+                "owner": partition.owner or None,
+                "wanted": partition.wanted or None,
+                "token": partition.claim.token if partition.claim else None,
+                "load": partition.load,
+            }
+            for partition in one.places
+        ]
+    return fields
+
+
+def text(payload: bytes) -> str:
+    return payload.decode(errors="backslashreplace")
+
+
+def document_pieces(view: Overview, everything: bool, pages: Iterable[Sequence[Snapshot]]) -> Iterator[str]:
+    """Yield the text of ``status --json`` in pieces. ``view`` has the first page of locks, and ``pages`` the others."""
+    for number, (name, part) in enumerate(document(view, everything).items()):
+        yield ("," if number else "{") + f"\n  {json.dumps(name)}: "
+        if name != "locks":
+            yield json.dumps(part, indent=2).replace("\n", "\n  ")
+            continue
+        separator = "["
+        for lock in itertools.chain(part, (lock_as_dict(snapshot) for page in pages for snapshot in page)):
+            yield separator + "\n    " + json.dumps(lock, indent=2).replace("\n", "\n    ")
+            separator = ","
+        yield "[]" if separator == "[" else "\n  ]"
+    yield "\n}"

@@ -1,0 +1,91 @@
+"""Finding the locks, elections, groups and partitions of an engine page by page, since there may be very many."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from ...core.partitions.membership import partition_turnstile
+from ...core.session import Session
+from ...model import NEVER_S, Listed, Turnstile, is_named
+
+FLEET = ("election", "group", "partitions", "partition")
+"""The kinds that are always listed in full. All others count as locks, whose number the caller can limit."""
+
+
+class LockTotals(NamedTuple):
+    """The number of locks, of clients that hold locks, and of clients that wait."""
+
+    locks: int = 0
+    admitted: int = 0
+    waiting: int = 0
+
+
+NONE = LockTotals()
+
+
+@dataclass(frozen=True, slots=True)
+class FoundTurnstiles:
+    """The turnstiles that are in use on an engine."""
+
+    fleet: Sequence[Turnstile]
+    """Those of the kinds in `FLEET`, sorted by ``kind:name``."""
+    locks: Sequence[Listed]
+    """The locks, those with the most waiters first. Their number may be limited."""
+    unlisted: LockTotals
+    """The totals of the locks that were left out."""
+
+
+async def find(
+    session: Session, prefix: str = "", most: int | None = None, patience_s: float | None = None
+) -> FoundTurnstiles:
+    """List the turnstiles in use, with at most ``most`` locks.
+
+    Both "night" and "election:night" are a ``prefix`` of ``election:nightly``. A set of partitions comes with all its
+    partitions. Raises `Unavailable` if a request takes longer than ``patience_s``, by default the client's.
+    """
+    seen: set[str] = set()
+    fleet: list[Turnstile] = []
+    locks: list[Listed] = []
+    totals = NONE
+    start = ""
+    while True:
+        page = await session.call(session.engine.page(prefix, start), give_up_at(session, patience_s))
+        new = [one for one in page.found if one.turnstile.address not in seen]
+        seen.update(one.turnstile.address for one in new)
+        fleet += [one.turnstile for one in new if one.turnstile.kind in FLEET]
+        others = [one for one in new if one.turnstile.kind not in FLEET]
+        totals = _added(totals, others, 1)
+        locks += others
+        if most is not None:
+            locks = heapq.nsmallest(most, locks, key=_busiest_first)
+        if not page.next:
+            break
+        start = page.next
+    fleet += _missed_partition_locks(fleet, prefix)
+    fleet.sort(key=lambda one: one.address)
+    return FoundTurnstiles(fleet, sorted(locks, key=_busiest_first), _added(totals, locks, -1))
+
+
+def give_up_at(session: Session, patience_s: float | None) -> float:
+    """Return the deadline of a request, or infinity if ``patience_s`` is None."""
+    return NEVER_S if patience_s is None else session.runtime.now() + patience_s
+
+
+def _busiest_first(one: Listed) -> tuple[int, str]:
+    return -one.waiting, one.turnstile.address
+
+
+def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals:
+    for _, admitted, waiting in locks:
+        totals = LockTotals(totals.locks + sign, totals.admitted + sign * admitted, totals.waiting + sign * waiting)
+    return totals
+
+
+def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
+    """Yield the partitions in ``fleet`` that ``prefix`` missed: "partitions:mail" does not match "partition:mail/0"."""
+    for one in fleet:
+        if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):
+            yield from (partition_turnstile(one.name, partition) for partition in range(one.capacity))

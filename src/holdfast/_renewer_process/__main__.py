@@ -1,0 +1,193 @@
+"""The entry point of a helper process that renews leases when its parent process does not renew them in time.
+
+The parent starts it as ``python -m holdfast._renewer_process``. File descriptor 3 is shared memory with a table of the
+parent's leases. Standard input is a socket. The parent first sends one line of settings on it, and then a byte whenever
+the table changes. The socket closes when the parent ends.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple
+
+from .._util import clock
+from ..contract import BlockingLink, Engine
+from ..core.claim_state import REFUTED, confirms, trusted_s
+from ..core.renewal.queue import LEAST_CALL_S, RenewalCall, RenewalQueue
+from ..engines import engine_for
+from .shared_table import TABLE_FD, SharedTable, TableLease
+
+RENEW_SHARE = 1 / 2
+"""The fraction of a lease's TTL after which the helper process renews the lease. The main program normally renews
+earlier, so the helper steps in only if the program is late.
+"""
+
+MANY_FDS = 1 << 16
+
+LEAST_PAUSE_S, MOST_PAUSE_S = 0.002, 5.0
+MOST_CALL_S = 5.0
+ENDS_IN_S = 0.5
+"""How many seconds the helper process stays alive after the main program has exited, so that lease
+renewals in progress can finish.
+"""
+
+
+class SharedLease(NamedTuple):
+    """A lease that the main program has listed in shared memory, so that a helper process can renew it. ``row`` is
+    its position in that list.
+    """
+
+    row: int
+    lease: TableLease
+
+    @property
+    def due(self) -> float:
+        """The time at which the helper process should step in and renew this lease, if the main program
+        has not renewed it by then.
+        """
+        return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
+
+
+def in_thread(work: Callable[[], None]) -> None:
+    """Call ``work`` in a new thread, or in this one if no thread can start."""
+    try:
+        threading.Thread(target=work, name="holdfast-renewal", daemon=True).start()
+    except RuntimeError:
+        work()
+
+
+class RenewalLoop:
+    """The main loop of a helper process that renews its parent's leases.
+
+    ``program`` is the parent's process id. Renewal requests are sent in the background: each is passed as a function to
+    the callback ``start``, which runs it in a thread.
+    """
+
+    def __init__(
+        self,
+        table: SharedTable,
+        engine: Engine,
+        hang_s: float,
+        program: int,
+        start: Callable[[Callable[[], None]], None] = in_thread,
+    ) -> None:
+        self.table = table
+        self.engine = engine
+        self.hang_s = hang_s
+        self.program = program
+        self.ended = False
+        self.changed = threading.Event()
+        self._start = start
+        self._renewals: RenewalQueue[SharedLease] = RenewalQueue(MOST_CALL_S)
+        self._under_way: set[int] = set()
+
+    def run(self, link: BlockingLink) -> None:
+        """Renew the parent process's leases whenever it fails to do so in time, until the parent exits. ``link`` is the
+        connection to the lock server.
+        """
+        while not self.ended and os.getppid() == self.program:
+            self.changed.clear()
+            self.changed.wait(self.check(link))
+
+    def check(self, link: BlockingLink) -> float:
+        """Start renewing any leases that the main program has not renewed in time. Return the number of
+        seconds until the next check.
+
+        This method runs in a helper process. ``link`` is its connection to the lock server.
+        """
+        header = self.table.read_header()
+        if header is None:
+            return LEAST_PAUSE_S
+        now = clock.now()
+        leases = [SharedLease(row, lease) for row in range(header.rows) if (lease := self.table.read(row))]
+        leases = [one for one in leases if now < one.lease.deadline and now < one.lease.hold_until]
+        if now < header.beat + self.hang_s:
+            # A program that hangs must lose its locks, so renew its leases only if its last heartbeat
+            # is less than `hang_s` old.
+            for one in leases:
+                if one.due <= now + one.lease.claim.ttl_s / 12 and one.lease.number not in self._under_way:
+                    self._under_way.add(one.lease.number)
+                    self._renewals.add(one, one.lease.deadline)
+        while call := self._renewals.next_call(now):
+            self._start(partial(self._send, link, call))
+        next_due = min((one.due for one in leases if one.due > now), default=now + MOST_PAUSE_S)
+        return max(LEAST_PAUSE_S, min(header.check_s, next_due - now, MOST_PAUSE_S))
+
+    def _send(self, link: BlockingLink, call: RenewalCall[SharedLease]) -> None:
+        answered = False
+        try:
+            answered = self._renew(link, call)
+        finally:
+            self._renewals.over(call, clock.now(), answered=answered)
+            self._under_way.difference_update([one.lease.number for one in call.claims])
+            if self._renewals.first is not None:
+                self.changed.set()
+
+    def _renew(self, link: BlockingLink, call: RenewalCall[SharedLease]) -> bool:
+        """Renew the batch of leases ``call`` over the server connection ``link``. Return False if any of
+        the requests got no reply.
+        """
+        sent, answered = clock.now(), True
+        by_id = {one.lease.claim.id: one for one in call.claims}
+        requests = list(self.engine.renew([(one.lease.turnstile, one.lease.claim) for one in call.claims]))
+        for reply in link.call_many(requests, max(LEAST_CALL_S, call.until - sent)):
+            if isinstance(reply, Exception):
+                answered = False
+                continue
+            for claim_id, status in reply.items():
+                one = by_id[claim_id]
+                deadline = sent + trusted_s(one.lease.claim.ttl_s) if confirms(status, one.lease.token) else REFUTED
+                self.table.write_renewal(one.row, one.lease.number, deadline)
+        return answered
+
+    def listen(self) -> None:
+        """Read stdin, and wake the renewal loop whenever a byte arrives. The parent process sends
+        one when its leases change.
+
+        Exit this process when stdin closes, which means that the parent has ended.
+        """
+        while os.read(0, 4096):
+            self.changed.set()
+        self.ended = True
+        self.changed.set()
+        threading.Event().wait(ENDS_IN_S)
+        os._exit(0)
+
+
+def main() -> None:
+    """Run the process that renews another program's leases. Errors are sent to that program, which logs them."""
+    # A signal such as Ctrl-C also reaches this process. Ignore it, because the program decides what to do.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    settings: dict[str, Any] = json.loads(sys.stdin.buffer.readline() or b"{}")
+    # This helper process may have inherited file descriptors that libraries in its parent process opened. Close them.
+    os.closerange(TABLE_FD + 1, MANY_FDS)
+    table = SharedTable(TABLE_FD)
+    table.close()
+    try:
+        engine = engine_for(settings["url"], settings["namespace"])
+        if engine.identity != settings["identity"]:
+            raise RuntimeError(
+                f"the client's URL points to the server {settings['identity']} in the main program, but to "
+                f"{engine.identity} in the helper process that renews leases: use a URL that means the same "
+                "in both processes"
+            )
+        loop = RenewalLoop(table, engine, settings["hang_s"], settings["program"])
+        threading.Thread(target=loop.listen, daemon=True).start()
+        link = engine.blocking_link()
+        loop.run(link)
+        link.close()
+    except BaseException as error:
+        table.write_error(f"{type(error).__name__}: {error}")
+        os._exit(1)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,303 @@
+"""Starts and stops the helper process that renews a program's leases while the program is stalled.
+
+This code runs in the main program. It tells the helper about the leases by writing them into a table in shared memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import json
+import os
+import signal
+import socket
+import sys
+import threading
+import weakref
+from collections import deque
+
+from .._util import clock, descriptors
+from .._util.messages import get_logger
+from ..core.claim_state import ClaimState
+from .shared_table import ROWS, TABLE_FD, SharedTable, TableHeader, TableLease
+
+log = get_logger("holdfast.renewer")
+
+CHECKS = 6
+"""How many times per TTL the helper process reads the list of leases to renew. The shortest TTL counts. That way, the
+helper notices a new lease before its renewal is due.
+"""
+
+STARTS, IN_S = 5, 60.0
+"""The helper process that renews leases is started at most ``STARTS`` times within ``IN_S`` seconds. This keeps a
+crashing helper from being restarted in a tight loop.
+"""
+
+_NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0) | getattr(socket, "MSG_DONTWAIT", 0)
+
+
+class RenewerProcess:
+    """A second process that renews the leases of one client. It is started when the client has its first lease."""
+
+    def __init__(self, url: str, namespace: str, identity: str, hang_s: float) -> None:
+        self._settings = {"url": url, "namespace": namespace, "identity": identity, "hang_s": hang_s}
+        self._lock = threading.RLock()  # reentrant, because a signal handler may release a lease at any moment
+        self._table: SharedTable | None = None
+        self._child: _Child | None = None
+        self._starts: deque[float] = deque(maxlen=STARTS)
+        self._dismissed = False
+        self._numbers = itertools.count(1)
+        # Leases are passed to a renewal subprocess through a table in shared memory. This maps each lease's id to
+        # (table row, serial number). A lease's serial number is never reused.
+        self._rows: dict[str, tuple[int, int]] = {}
+        self._free: list[int] = []
+        self._used = 0
+        self._warned_full = False
+        self._check_s = float("inf")
+
+    # The following methods tell the helper process which leases to renew.
+
+    def add(self, claim_state: ClaimState) -> None:
+        """Register a lease with the helper process that renews this client's leases. Start that
+        process if it is not running.
+        """
+        with self._lock:
+            if claim_state.ended or self._dismissed or not self._make_table():
+                return
+            # Leases are passed to the helper process as rows of a table in shared memory. If this lease still has a row
+            # from an earlier registration, remove it first.
+            self.drop(claim_state)
+            table, row = self._table, self._free.pop() if self._free else self._used
+            assert table is not None
+            if row >= ROWS:
+                if not self._warned_full:
+                    log.warning(
+                        "this client holds more than %d leases, the limit of the background process that "
+                        "renews them if this program stalls: the rest may expire during a stall",
+                        ROWS,
+                    )
+                    self._warned_full = True
+                return
+            self._used, number = max(self._used, row + 1), next(self._numbers)
+            table.write(row, _table_lease(number, claim_state))
+            self._rows[claim_state.claim.id] = row, number
+            claim_state.helper_deadline = functools.partial(table.renewed_until, row, number)
+            check_s = claim_state.claim.ttl_s / CHECKS
+            self._check_s, sooner = min(check_s, self._check_s), check_s < self._check_s
+            self._write_header(table)
+            if sooner and self._child is not None:
+                self._child.wake()
+
+    def update(self, claim_state: ClaimState) -> None:
+        """Pass the new deadline of a lease to the helper process that renews this client's leases."""
+        with self._lock:
+            if self._table is not None and (known := self._rows.get(claim_state.claim.id)):
+                row, number = known
+                self._table.write(row, _table_lease(number, claim_state))
+
+    def drop(self, claim_state: ClaimState) -> None:
+        """Tell the process that renews this client's leases to stop renewing one of them."""
+        with self._lock:
+            if self._table is not None and (known := self._rows.pop(claim_state.claim.id, None)):
+                self._table.erase(known[0])
+                self._free.append(known[0])
+
+    # The following methods start, supervise and stop the helper process that renews the leases.
+
+    def beat(self) -> None:
+        """Send a heartbeat to the helper process that renews leases, to show that the main process is not hung.
+
+        Restart the helper if it has exited.
+        """
+        with self._lock:
+            if self._table is not None and not self._dismissed:
+                self._write_header(self._table)
+                if self._rows:
+                    self._make_table()
+
+    def _write_header(self, table: SharedTable) -> None:
+        table.write_header(TableHeader(clock.now(), self._used, self._check_s))
+
+    def _make_table(self) -> bool:
+        """Start the subprocess that renews this client's leases, unless it is already running. First create the
+        shared-memory table that lists the leases, if necessary.
+
+        An `OSError` is logged, not raised. Return False if the table could not be created.
+        """
+        try:
+            descriptors.check()
+            if self._table is None:
+                self._table = SharedTable.make()
+                descriptors.watch(self, RenewerProcess._let_go)
+            if self._child is not None and self._child.code is not None:
+                error = self._table.read_error()
+                log.warning(
+                    "the renewer process ended (%s)%s; starting a new one to renew this client's leases",
+                    self._child.code,
+                    error and f": {error}",
+                )
+                self._child = None
+            if self._child is None:
+                self._start(self._table)
+        except OSError as error:
+            log.warning(
+                "the renewer process (a helper that renews this client's leases) could not be started: %s", error
+            )
+        return self._table is not None
+
+    def _let_go(self) -> None:
+        """Forget the table, whose descriptor other code has closed. The next lease gets a new table and process."""
+        table, self._table = self._table, None
+        if table is not None:
+            table.fd = -1
+        self._rows, self._free, self._used = {}, [], 0
+
+    def _start(self, table: SharedTable) -> None:
+        now = clock.now()
+        if len(self._starts) == STARTS and now - self._starts[0] < IN_S:
+            return
+        self._starts.append(now)
+        self._write_header(table)
+        self._child = _Child(table, {**self._settings, "program": os.getpid()})
+
+    def dismiss(self) -> None:
+        """Ask the helper process to exit. It will no longer renew this client's leases."""
+        with self._lock:
+            self._dismissed = True
+            if self._child is not None:
+                self._child.close()
+
+    def has_ended(self, *, kill: bool) -> bool:
+        """Return whether the subprocess that renews leases has exited.
+
+        If it is still running and ``kill`` is true, kill it and return False. Call again to confirm that it is gone.
+        """
+        with self._lock:
+            if self._child is not None:
+                if self._child.code is None:
+                    if kill:
+                        self._child.kill()
+                    return False
+                self._child = None
+            if self._table is not None:
+                self._table.close()
+                self._table = None
+            self._rows.clear()
+            return True
+
+    def abandon(self) -> None:
+        """Close the inherited handles to the lease-renewal process after a fork. Call this in the child. The renewal
+        process keeps working for the parent.
+        """
+        child, table, self._child, self._table = self._child, self._table, None, None
+        self._dismissed = True
+        if child is not None:
+            child.abandon()
+        if table is not None:
+            table.close()
+
+
+class _Child:
+    """A running helper process that renews this program's leases, and the socket to it.
+
+    The helper is started as a new interpreter. A fork would not work, because holdfast makes a
+    forked child forget all leases.
+    """
+
+    def __init__(self, table: SharedTable, settings: dict[str, object]) -> None:
+        self._code: int | None = None
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self._socket = ours
+            descriptors.watch_socket(ours)
+            try:
+                self._pid = os.posix_spawn(
+                    python := _python(),
+                    [python, "-P", "-m", "holdfast._renewer_process"],
+                    {**os.environ, "PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)},
+                    file_actions=[
+                        (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0),
+                        (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+                        (os.POSIX_SPAWN_DUP2, 1, 2),
+                        (os.POSIX_SPAWN_DUP2, table.fd, TABLE_FD),
+                    ],
+                    # In a process group of its own, the renewer process gets no Ctrl-C from the terminal.
+                    setpgroup=0,
+                )
+                ours.sendall(json.dumps(settings).encode() + b"\n")
+            except BaseException:
+                ours.close()
+                raise
+        self._finalizer = weakref.finalize(self, _kill, self._pid, ours, os.getpid())
+        # The finalizer need not run when this program exits: the helper process that renews leases ends by itself
+        # once its socket is closed.
+        self._finalizer.atexit = False
+
+    @property
+    def code(self) -> int | None:
+        """The exit code; None while the process is running."""
+        if self._code is None:
+            try:
+                pid, status = os.waitpid(self._pid, os.WNOHANG)
+            except ChildProcessError:
+                # Other code in this program has already reaped the child, so its real exit code is unknown.
+                pid, status = self._pid, 0
+            if pid:
+                self._code = os.waitstatus_to_exitcode(status)
+                self._finalizer.detach()
+                self._socket.close()
+        return self._code
+
+    def wake(self) -> None:
+        """Wake the helper process that renews leases, so that it looks for new leases at once."""
+        with contextlib.suppress(OSError):
+            self._socket.send(b"\n", _NO_SIGNAL)
+
+    def close(self) -> None:
+        """Close the socket to the process that renews leases, which ends that process."""
+        self._socket.close()
+
+    def kill(self) -> None:
+        """Send SIGKILL to the process that renews leases, if it is running."""
+        if self.code is None:
+            os.kill(self._pid, signal.SIGKILL)
+
+    def abandon(self) -> None:
+        """In a forked child, close the inherited socket to the helper process that renews leases. The helper
+        keeps working for the parent.
+        """
+        self._finalizer.detach()
+        self._socket.close()
+
+
+def _python() -> str:
+    """Return the path of the interpreter. Under uWSGI, `sys.executable` is the server."""
+    if os.path.basename(sys.executable).startswith("uwsgi"):
+        return os.path.join(sys.prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
+    return sys.executable
+
+
+def _kill(pid: int, ours: socket.socket, program: int) -> None:
+    """Kill the helper process ``pid``, which renews a client's leases. This is called when the client is
+    garbage-collected without having been closed.
+
+    Also close ``ours``, the client's end of the socket to that process.
+    """
+    ours.close()
+    if os.getpid() != program:  # a forked child may collect the client before it notices the fork
+        return
+    with contextlib.suppress(OSError):
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
+
+
+def _table_lease(number: int, claim_state: ClaimState) -> TableLease:
+    return TableLease(
+        number,
+        claim_state.deadline,
+        claim_state.hold_until,
+        claim_state.turnstile,
+        claim_state.claim,
+        claim_state.token,
+    )

@@ -1,0 +1,290 @@
+"""Runs holdfast's code for locks and elections on one asyncio event loop, by implementing the `Runtime` interface."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import contextlib
+import inspect
+import sys
+import threading
+import weakref
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from typing import Any, TypeVar
+
+from .._util import clock
+from .._util.chance import chance
+from ..contract import AsyncLink, Deliver, Request
+from ..errors import Misuse
+from ..model import NEVER_S, Signal, Turnstile
+
+T = TypeVar("T")
+
+_running_loop = asyncio._get_running_loop  # pyright: ignore[reportPrivateUsage]
+
+OTHER_LOOP = (
+    "this object belongs to another event loop, which may have ended: use it on the loop that created it, or use the "
+    "blocking client from holdfast.connect(), which needs no loop"
+)
+
+
+def anyio_shield() -> contextlib.AbstractContextManager[object]:
+    """Return a context manager that keeps anyio's cancel scopes from cancelling the running asyncio task.
+
+    A cancelled scope cancels its tasks anew in every iteration of the loop, so waiting inside it would spin.
+    """
+    if "anyio._backends._asyncio" not in sys.modules or _running_loop() is None:
+        return contextlib.nullcontext()
+    scope: contextlib.AbstractContextManager[object] = sys.modules["anyio"].CancelScope(shield=True)
+    return scope
+
+
+class TaskMailbox:
+    """A queue of notifications for one asyncio task. Any thread may add one."""
+
+    __slots__ = ("_loop", "_signals", "_thread_id", "_waiter")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, thread_id: int) -> None:
+        self._loop = loop
+        self._thread_id = thread_id
+        self._signals: collections.deque[Signal] = collections.deque()
+        self._waiter: asyncio.Future[None] | None = None
+
+    def post(self, signal: Signal) -> None:
+        self._signals.append(signal)
+        if threading.get_ident() == self._thread_id:
+            self._wake()
+        else:
+            with contextlib.suppress(RuntimeError):  # the loop is closed, so no task waits any more
+                self._loop.call_soon_threadsafe(self._wake)
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            with contextlib.suppress(RuntimeError):  # the loop was closed without cancelling the task
+                self._waiter.set_result(None)
+
+    async def get(self, timeout_s: float | None) -> Signal | None:
+        """Wait for the next notification, and return it.
+
+        Return None after the timeout. Without a timeout, wait for ever.
+        """
+        if not self._signals:
+            self._waiter = self._loop.create_future()
+            timer = None if timeout_s is None else self._loop.call_later(timeout_s, self._wake)
+            try:
+                if not self._signals:
+                    await self._waiter
+            finally:
+                self._waiter = None
+                if timer is not None:
+                    timer.cancel()
+        return self._signals.popleft() if self._signals else None
+
+
+class BlockCanceller:
+    """Cancels a task in the middle of a block of code, because the lease that protects the block was lost."""
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task = task
+        self._cancelling = task.cancelling()
+        self._armed = True
+        self._fired = False
+
+    def fire(self) -> None:
+        """Cancel the task that is running a lock's ``async with`` block, because the lease was lost. Do nothing if
+        the block has already ended.
+        """
+        if self._armed and not self._task.get_loop().is_closed():
+            self._fired = True
+            self._task.cancel("the lease was lost")
+
+    def disarm(self, error: BaseException | None) -> bool:
+        """Call this when an asyncio task leaves a block that a lease protects. From then on, losing the lease
+        no longer cancels the task.
+
+        ``error`` is the exception that ended the block, or None. Return True if it is a cancellation caused
+        solely by the loss of the lease.
+        """
+        self._armed = False
+        if not self._fired:
+            return False
+        # Withdraw the cancellation that the lost lease caused. If other code has also cancelled the task, return False
+        # so that its cancellation propagates.
+        return self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
+
+
+class _TaskValues(dict[Any, Any]):
+    """Task-local storage: a dictionary of values that belong to one asyncio task and are
+    discarded together with that task.
+    """
+
+    __slots__ = ("__weakref__", "_task")
+
+    def __init__(self, task: asyncio.Task[Any]) -> None:
+        self._task = weakref.ref(task)
+
+    def has_ended(self) -> bool:
+        task = self._task()
+        return task is None or task.done()
+
+
+class AsyncioRuntime:
+    """The asyncio implementation of `Runtime`. It gives the locking code a clock, requests to the server, and
+    background tasks, all on one event loop.
+    """
+
+    def __init__(self, link: AsyncLink, now: Callable[[], float] = clock.now) -> None:
+        self.link = link
+        self.inbox = link.inbox
+        self.now = now
+        self._loop = asyncio.get_running_loop()
+        self._thread_id = threading.get_ident()
+        self.on_stop: Callable[[], object] = int
+        """What to call when other code cancels a background task, as `asyncio.run` does at its end."""
+        self.new_link: Callable[[], AsyncLink] | None = None
+        """Opens a link for a call from another event loop, if ``link`` works only on its own."""
+        self._background: set[asyncio.Task[None]] = set()
+        self._local_values: weakref.WeakKeyDictionary[asyncio.Task[Any], _TaskValues] = weakref.WeakKeyDictionary()
+        self._last: tuple[Callable[[], Any], Callable[[], _TaskValues | None]] = (lambda: None, lambda: None)
+
+    wall = staticmethod(clock.wall)
+    random = staticmethod(chance.random)
+    mutex = staticmethod(threading.Lock)
+    block_canceller = staticmethod(BlockCanceller)
+    lock = staticmethod(asyncio.Lock)
+
+    def local_values(self) -> dict[Any, Any]:
+        task = asyncio.current_task(self._loop)
+        assert task is not None
+        last_task, last = self._last
+        if last_task() is task and (mine := last()) is not None:
+            return mine
+        mine = self._local_values.get(task)
+        if mine is None:
+            mine = self._local_values[task] = _TaskValues(task)
+        self._last = weakref.ref(task), weakref.ref(mine)
+        return mine
+
+    async def sleep(self, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+
+    async def call(self, request: Request[T], timeout_s: float) -> T:
+        if _running_loop() is self._loop or self.new_link is None:
+            return await self.link.call(request, timeout_s)
+        async with self._visiting_link([request]) as link:
+            return await link.call(request, timeout_s)
+
+    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        if _running_loop() is self._loop or self.new_link is None:
+            return await self.link.call_many(requests, timeout_s)
+        async with self._visiting_link(requests) as link:
+            return await link.call_many(requests, timeout_s)
+
+    @contextlib.asynccontextmanager
+    async def _visiting_link(self, requests: Sequence[Request[T]]) -> AsyncGenerator[AsyncLink]:
+        """Open a link on the running loop, which is not this runtime's, for requests that create no claim."""
+        if self.new_link is None or _running_loop() is None or any(one.op == "enter" for one in requests):
+            raise Misuse(OTHER_LOOP)
+        link = self.new_link()
+        try:
+            yield link
+        finally:
+            await link.close()
+
+    def _refuse_other_loop(self) -> None:
+        if _running_loop() is not self._loop:
+            raise Misuse(OTHER_LOOP)
+
+    def mailbox(self) -> TaskMailbox:
+        return TaskMailbox(self._loop, self._thread_id)
+
+    async def wait_signal(self, mailbox: TaskMailbox, deadline: float) -> Signal | None:
+        self._refuse_other_loop()
+        if deadline == NEVER_S:
+            return await mailbox.get(None)
+        return await mailbox.get(max(0.0, deadline - self.now()))
+
+    async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
+        self._refuse_other_loop()
+        return await self.link.listen(deliver, resync, timeout_s)
+
+    async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
+        self._refuse_other_loop()
+        await self.link.watch(turnstile, timeout_s)
+
+    async def unwatch(self, turnstile: Turnstile) -> None:
+        self._refuse_other_loop()
+        await self.link.unwatch(turnstile)
+
+    async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
+        """Run ``cleanup`` as a task of its own, and wait for it. A cancellation of the caller is raised afterwards."""
+        task = self._start(asyncio.get_running_loop(), cleanup, "holdfast-cleanup")
+        until = self.now() + timeout_s
+        cancelled: asyncio.CancelledError | None = None
+        with anyio_shield():
+            while not task.done() and self.now() < until:
+                try:
+                    await asyncio.wait({task}, timeout=max(0.0, until - self.now()))
+                except asyncio.CancelledError as error:
+                    cancelled = error
+        if cancelled is not None:
+            raise cancelled
+
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None] | None:
+        """Run a coroutine as a task. Drop it if the loop is closed."""
+        if self._loop.is_closed():
+            protocol.close()
+            return None
+        return self._start(self._loop, protocol, name)
+
+    def _start(
+        self, loop: asyncio.AbstractEventLoop, protocol: Coroutine[Any, Any, None], name: str
+    ) -> asyncio.Task[None]:
+        task = loop.create_task(protocol, name=name)
+        self._background.add(task)
+        task.add_done_callback(self._task_ended)
+        return task
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        self._background.discard(task)
+        if task.cancelled():
+            self.on_stop()
+
+    def notify(self, callback: Callable[..., Any], *args: Any) -> None:
+        """Call a user's function on the event loop. If it returns a coroutine, run that as a task.
+
+        If the loop is closed, the function gets a thread and a loop of its own.
+        """
+        try:
+            self._loop.call_soon_threadsafe(self._notify, callback, args)
+        except RuntimeError:
+
+            async def call() -> None:
+                if inspect.iscoroutine(result := callback(*args)):
+                    await result
+
+            threading.Thread(target=lambda: asyncio.run(call()), name="holdfast-callback", daemon=True).start()
+
+    def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
+        result = callback(*args)
+        if inspect.iscoroutine(result):
+            self.spawn(result, "holdfast-callback")
+
+    def is_over(self) -> bool:
+        """Return whether the event loop was closed."""
+        return self._loop.is_closed()
+
+    async def close(self) -> None:
+        """Close the connections to the lock server, and cancel all background tasks."""
+        try:
+            await self.link.close()
+        finally:
+            await self._stop()
+
+    async def _stop(self) -> None:
+        tasks = [task for task in self._background if task is not asyncio.current_task()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

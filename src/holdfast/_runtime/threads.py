@@ -1,0 +1,271 @@
+"""Runs holdfast's code for locks and elections in ordinary threads, without an event loop.
+
+That code is written as coroutines, which await the methods of a `Runtime`. The methods here are declared ``async``, but
+simply block the thread and never suspend. So `drive` can run such a coroutine to its end with a single ``send(None)``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import queue
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from .._util import clock, descriptors
+from .._util.chance import chance
+from .._util.clock import monotonic
+from .._util.thread_queue import ThreadQueue, is_background, longest_sleep_s
+from ..contract import BlockingLink, Deliver, Request
+from ..errors import Unsupported
+from ..model import NEVER_S, Signal, Turnstile
+
+T = TypeVar("T")
+
+LONGEST_S = 86400.0
+"""The longest time, in seconds, to sleep in one system call. System calls reject very large timeouts, so a longer wait
+is split into several sleeps.
+"""
+
+
+def drive(protocol: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine in the calling thread, and return its result. The coroutine must never suspend."""
+    try:
+        protocol.send(None)
+    except StopIteration as stop:
+        return stop.value  # type: ignore[no-any-return]
+    protocol.close()
+    raise RuntimeError(
+        f"internal error: the coroutine {protocol!r} awaited something that needs an event loop, but "
+        "holdfast's blocking API runs without one; it may await only the blocking methods of ThreadRuntime"
+    )
+
+
+def refuse_subinterpreter() -> None:
+    """Raise `Unsupported` in a subinterpreter that allows no daemon threads.
+
+    Such threads renew the leases and receive notifications.
+    """
+    try:
+        threading.Thread(daemon=True)
+    except RuntimeError as error:
+        raise Unsupported(
+            "holdfast needs background threads, which this subinterpreter does not allow: use the main "
+            "interpreter or another process; holdfast.aio also works without them on Redis, etcd and SQLite"
+        ) from error
+
+
+class SignalReading(Protocol):
+    """An interface that lets a thread that is waiting for a lock read the lock server's notifications directly. That is
+    faster than having a background thread relay them.
+
+    Only one thread reads at a time, and it forwards notifications that are meant for other threads.
+    """
+
+    def begin(self, reader: object) -> bool:
+        """Make the calling thread the one that reads notifications from the lock server. By default, a
+        background thread reads them.
+
+        ``reader`` identifies the caller. Return False if another caller is already reading.
+        """
+        ...
+
+    def end(self, reader: object) -> None:
+        """Stop reading notifications from the lock server, so that another thread can take over. Only one
+        thread can read them at a time.
+
+        ``reader`` identifies the calling thread. Do nothing if it is not the one that is reading.
+        """
+        ...
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait up to ``timeout_s`` seconds for notifications from the lock server, and pass each one to the
+        thread that it is meant for.
+        """
+        ...
+
+    def interrupt(self) -> None:
+        """Wake the thread that waits for notifications. Never blocks; any thread or finalizer may call this."""
+        ...
+
+
+class ThreadMailbox:
+    """A queue of notifications for one thread. Any thread may add one."""
+
+    __slots__ = ("_interrupt", "_queues")
+
+    def __init__(self) -> None:
+        # The queue is created on first use, since it is often not needed. If two threads race to create it, each
+        # appends one to this list, and both use the first.
+        self._queues: list[ThreadQueue[Signal]] = []
+        # While a thread is blocked reading notifications from the server, other threads can call this function to wake
+        # it. It is None if no such read is in progress.
+        self._interrupt: Callable[[], None] | None = None
+
+    @property
+    def _queue(self) -> ThreadQueue[Signal]:
+        if not self._queues:
+            self._queues.append(ThreadQueue())
+        return self._queues[0]
+
+    def post(self, signal: Signal) -> None:
+        self._queue.put(signal)
+        interrupt = self._interrupt
+        if interrupt is not None:
+            interrupt()
+
+    def get(self, timeout_s: float | None) -> Signal | None:
+        """Wait for the next notification, and return it.
+
+        Return None after the timeout. Without a timeout, wait for ever.
+        """
+        try:
+            return self._queue.get(timeout_s)
+        except queue.Empty:
+            return None
+
+    def read(self, reading: SignalReading, timeout_s: float | None) -> Signal | None:
+        """Wait for this thread's next notification from the lock server, and return it. Return None
+        after ``timeout_s`` seconds.
+
+        All threads share one connection, passed as ``reading``. One waiting thread at a time listens on it, and
+        forwards notifications to the others.
+        """
+        try:
+            try:
+                if not reading.begin(self):
+                    return self.get(timeout_s)
+                self._interrupt = reading.interrupt
+                self._read(reading, NEVER_S if timeout_s is None else monotonic() + timeout_s)
+            finally:
+                self._interrupt = None
+                reading.end(self)
+        finally:
+            # This cleanup deliberately runs twice, because a KeyboardInterrupt may cut the first run short.
+            self._interrupt = None
+            reading.end(self)
+        return self.get(0.0)
+
+    def _read(self, reading: SignalReading, until: float) -> None:
+        while self._queue.is_empty() and (left_s := until - monotonic()) > 0:
+            reading.wait(min(left_s, LONGEST_S, longest_sleep_s()))
+
+
+class _Background(threading.Thread):
+    """A thread started by holdfast, as opposed to one of the application's threads.
+
+    An application thread that is waiting for a lock may be used to read the server's notifications for all threads.
+    Threads of this class are never used for that.
+    """
+
+    def _delete(self) -> None:
+        # Under gevent this is a greenlet. It survives a fork, but `threading` has forgotten it when it ends.
+        with contextlib.suppress(KeyError):
+            super()._delete()  # type: ignore[misc]
+
+
+class ThreadRuntime:
+    """The implementation of `Runtime` (clock, I/O and background work for the locking code) for the
+    blocking API, based on threads.
+
+    Its ``async`` methods block the calling thread instead of suspending, so they need no event loop.
+    """
+
+    def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
+        refuse_subinterpreter()
+        self.link = link
+        self.inbox = link.inbox
+        self.now = now
+        self._reading: SignalReading | None = getattr(link, "reading", None)
+        self.local_values: Callable[[], dict[Any, Any]] = partial(getattr, threading.local(), "__dict__")
+
+    wall = staticmethod(clock.wall)
+    random = staticmethod(chance.random)
+    mutex = staticmethod(threading.RLock)  # reentrant, because a signal handler may close the client or release a lock
+    mailbox = staticmethod(ThreadMailbox)
+
+    @staticmethod
+    def is_only_thread() -> bool:
+        """Return whether the program has no thread or greenlet but the main thread, which is the one that runs."""
+        main = threading.main_thread()
+        if threading.current_thread() is not main or "greenlet" in sys.modules:
+            return False
+        own = {one.ident for one in threading.enumerate() if one is main or is_background(one)}
+        return own.issuperset(sys._current_frames())  # pyright: ignore[reportPrivateUsage]
+
+    async def sleep(self, delay_s: float) -> None:
+        longest_s = longest_sleep_s()
+        while delay_s > longest_s:
+            time.sleep(longest_s)
+            delay_s -= longest_s
+        time.sleep(delay_s)
+
+    async def call(self, request: Request[T], timeout_s: float) -> T:
+        descriptors.check()
+        return self.link.call(request, timeout_s)
+
+    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        descriptors.check()
+        return self.link.call_many(requests, timeout_s)
+
+    async def wait_signal(self, mailbox: ThreadMailbox, deadline: float) -> Signal | None:
+        timeout_s = None if deadline == NEVER_S else deadline - self.now()
+        if self._reading is None or type(threading.current_thread()) is _Background:
+            return mailbox.get(timeout_s)
+        return mailbox.read(self._reading, timeout_s)
+
+    async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
+        return self.link.listen(deliver, resync, timeout_s)
+
+    async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
+        self.link.watch(turnstile, timeout_s)
+
+    async def unwatch(self, turnstile: Turnstile) -> None:
+        self.link.unwatch(turnstile)
+
+    async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
+        """Run ``cleanup`` in another thread, where no KeyboardInterrupt can stop it, and wait for it.
+
+        If the wait is interrupted, the KeyboardInterrupt is raised afterwards.
+        """
+        # `Thread.join` cannot be used: before Python 3.13, an interrupted join marks a running thread as ended.
+        ended = threading.Event()
+        done: ThreadQueue[None] = ThreadQueue()
+
+        async def whole() -> None:
+            try:
+                await cleanup
+            finally:
+                ended.set()
+                done.put(None)
+
+        work = whole()
+        try:
+            self.spawn(work, "holdfast-cleanup")
+        except RuntimeError:  # no thread is free
+            await work
+        until = self.now() + timeout_s
+        interrupt: BaseException | None = None
+        while not ended.is_set():
+            try:
+                left_s = until - self.now()
+                if left_s <= 0:
+                    break
+                done.get(left_s)
+            except queue.Empty:
+                pass
+            except BaseException as error:
+                interrupt = error
+        if interrupt is not None:
+            raise interrupt
+
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> threading.Thread:
+        thread = _Background(target=drive, args=(protocol,), name=name, daemon=True)
+        thread.start()
+        return thread
+
+    def notify(self, callback: Callable[..., Any], *args: Any) -> None:
+        threading.Thread(target=callback, args=args, name="holdfast-callback", daemon=True).start()

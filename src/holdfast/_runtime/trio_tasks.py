@@ -1,0 +1,221 @@
+"""Runs holdfast's code for locks and elections on trio, by implementing the `Runtime` interface.
+
+The asynchronous connections to the engines need asyncio. So this module uses the blocking connections, and sends each
+request from a worker thread. Waiting for a lock needs no thread.
+
+A task can be cancelled while it waits or sleeps. During a request to the engine, cancellation is delayed
+until the request has finished.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import inspect
+import threading
+import weakref
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, TypeVar
+
+import trio
+
+from .._util import clock
+from .._util.chance import chance
+from .._util.messages import get_logger
+from ..contract import BlockingLink, Deliver, Request
+from ..model import Signal, Turnstile
+from .threads import refuse_subinterpreter
+
+T = TypeVar("T")
+
+THREADS = 32
+"""The maximum number of concurrent requests to the engine. Each request blocks one worker thread. These threads do not
+count towards trio's default thread limit. Batches have as many again, so that a renewal never waits for other calls.
+"""
+
+log = get_logger("holdfast.trio")
+
+
+class TrioMailbox:
+    """A queue of notifications for one task of trio. Any thread may add one."""
+
+    __slots__ = ("_run", "_signals", "_waiter")
+
+    def __init__(self, run: trio.lowlevel.TrioToken) -> None:
+        self._run = run
+        self._signals: collections.deque[Signal] = collections.deque()
+        self._waiter: trio.Event | None = None
+
+    def post(self, signal: Signal) -> None:
+        self._signals.append(signal)
+        with contextlib.suppress(trio.RunFinishedError):  # trio has ended, so no task waits any more
+            self._run.run_sync_soon(self._wake)
+
+    def _wake(self) -> None:
+        if self._waiter is not None:
+            self._waiter.set()
+
+    async def get(self, timeout_s: float) -> Signal | None:
+        """Wait for the next notification, and return it. Return None if none comes in time."""
+        with trio.CancelScope(deadline=trio.current_time() + timeout_s):
+            while not self._signals:
+                self._waiter = trio.Event()
+                await self._waiter.wait()
+        return self._signals.popleft() if self._signals else None
+
+
+class BlockCanceller:
+    """Cancels a block of code if the lease that protects the block is lost."""
+
+    def __init__(self) -> None:
+        self._scope = trio.CancelScope()
+        self._scope.__enter__()
+
+    def fire(self) -> None:
+        """Cancel the trio cancel scope around a lock's ``async with`` block, because the lease was lost."""
+        self._scope.cancel()
+
+    def disarm(self, error: BaseException | None) -> bool:
+        """Exit the trio cancel scope when the guarded block of code has ended. Return whether the block was cancelled
+        because its lease was lost.
+
+        ``error`` is the exception with which the block ended, or None. It may be an exception group that
+        contains the cancellation.
+        """
+        try:
+            caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
+        except BaseException:
+            # If `error` is an exception group, trio takes this scope's cancellation out of the group and raises the
+            # rest. Ignoring that is safe, because the caller still has the whole group in `error`.
+            return True
+        return error is not None and bool(caught)
+
+
+class TrioRuntime:
+    """An adapter that runs holdfast's lock protocols under trio. It lasts for one call of ``trio.run``."""
+
+    def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
+        refuse_subinterpreter()
+        self.link = link
+        self.inbox = link.inbox
+        self.now = now
+        self._run = trio.lowlevel.current_trio_token()
+        self._threads = trio.CapacityLimiter(THREADS)
+        self._batch_threads = trio.CapacityLimiter(THREADS)
+        self._background: set[trio.CancelScope] = set()
+        self._local_values: weakref.WeakKeyDictionary[trio.lowlevel.Task, dict[Any, Any]] = weakref.WeakKeyDictionary()
+        self._closed = trio.Event()
+        self._has_stopped = False
+        self.on_stop: Callable[[], object] = int
+        """What to call before the connections are closed, which ends the leases on some engines."""
+        self.spawn(self._keep_open(), "holdfast-link")
+
+    wall = staticmethod(clock.wall)
+    random = staticmethod(chance.random)
+    mutex = staticmethod(threading.Lock)
+    block_canceller = staticmethod(BlockCanceller)
+    lock = staticmethod(trio.Lock)
+
+    def local_values(self) -> dict[Any, Any]:
+        return self._local_values.setdefault(trio.lowlevel.current_task(), {})
+
+    async def sleep(self, delay_s: float) -> None:
+        await trio.sleep(max(0.0, delay_s))
+
+    async def _in_thread(self, function: Callable[..., T], *args: Any, is_batch: bool = False) -> T:
+        with trio.CancelScope(shield=True):
+            # Shield the call from cancellation, because it may be releasing a lock, which must happen even
+            # if the task was cancelled.
+            threads = self._batch_threads if is_batch else self._threads
+            return await trio.to_thread.run_sync(function, *args, limiter=threads)
+        raise AssertionError(
+            "unreachable: this cancel scope is never cancelled, so it cannot have swallowed an exception"
+        )
+
+    async def call(self, request: Request[T], timeout_s: float) -> T:
+        return await self._in_thread(self.link.call, request, timeout_s)
+
+    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        return await self._in_thread(self.link.call_many, requests, timeout_s, is_batch=True)
+
+    def mailbox(self) -> TrioMailbox:
+        return TrioMailbox(self._run)
+
+    async def wait_signal(self, mailbox: TrioMailbox, deadline: float) -> Signal | None:
+        return await mailbox.get(max(0.0, deadline - self.now()))
+
+    async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
+        return await self._in_thread(self.link.listen, deliver, resync, timeout_s)
+
+    async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
+        await self._in_thread(self.link.watch, turnstile, timeout_s)
+
+    async def unwatch(self, turnstile: Turnstile) -> None:
+        await self._in_thread(self.link.unwatch, turnstile)
+
+    async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + timeout_s):
+            await cleanup
+
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> trio.CancelScope | None:
+        """Run a coroutine as a system task of trio, until ``trio.run`` ends. Drop it if that is happening."""
+        if self._has_stopped:
+            protocol.close()
+            return None
+        return self._start(protocol, name)
+
+    def _start(self, protocol: Coroutine[Any, Any, None], name: str) -> trio.CancelScope:
+        scope = trio.CancelScope()
+        self._background.add(scope)
+
+        async def whole() -> None:
+            try:
+                with scope:
+                    await protocol
+            except Exception:
+                log.exception("the background task %s failed", name)
+            finally:
+                self._background.discard(scope)
+
+        trio.lowlevel.spawn_system_task(whole, name=name)
+        return scope
+
+    def notify(self, callback: Callable[..., Any], *args: Any) -> None:
+        """Schedule the user's ``callback`` to be called in trio's event loop. If it returns a
+        coroutine, run that as a new task.
+        """
+        self._run.run_sync_soon(self._notify, callback, args)
+
+    def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
+        try:
+            result = callback(*args)
+        except Exception:
+            log.exception("a callback of the application raised an exception")
+            return
+        if inspect.iscoroutine(result):
+            self._start(result, "holdfast-callback")
+
+    def is_over(self) -> bool:
+        """Return whether ``trio.run`` has ended."""
+        try:
+            self._run.run_sync_soon(int)
+        except trio.RunFinishedError:
+            return True
+        return False
+
+    async def _keep_open(self) -> None:
+        """Keep the connections open until the client is closed, or until ``trio.run`` ends."""
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._has_stopped = True
+            self.on_stop()
+            await self._in_thread(self.link.close)
+            self._closed.set()
+
+    async def close(self) -> None:
+        """Cancel all background tasks, and close the connections to the lock server."""
+        for scope in list(self._background):
+            scope.cancel()
+        with trio.CancelScope(shield=True):
+            await self._closed.wait()

@@ -1,0 +1,100 @@
+"""Runs operations on blocking connections (`run`) and on those of asyncio (`run_async`)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
+from typing import Any, TypeVar
+
+from ..contract import Request
+from ..errors import HoldfastError
+
+T = TypeVar("T")
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+Operation = Generator[Sequence[Any], list[Any], Any]
+
+AT_ONCE = 100
+"""The most operations whose requests are sent together."""
+
+
+def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:
+    """Send each request of an operation with ``exchange``, and return its result."""
+    try:
+        requests = next(operation)
+        while True:
+            requests = operation.send(exchange(requests))
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+    finally:
+        operation.close()
+
+
+async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Awaitable[R]]) -> T:
+    """Do what `run` does, but await ``exchange``."""
+    try:
+        requests = next(operation)
+        while True:
+            requests = operation.send(await exchange(requests))
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+    finally:
+        operation.close()
+
+
+def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any], T]:
+    """Return the operation that sends one request."""
+    body: Any = request.body
+    if callable(body):
+        return request.parse((yield from body()))  # pyright: ignore[reportGeneralTypeIssues]
+    (result,) = yield [request]
+    if isinstance(result, Exception):
+        raise result
+    return result  # type: ignore[no-any-return]
+
+
+def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Split operations into batches. The first is alone, since the others may need it, as for a lease of etcd."""
+    yield operations[:1]
+    for start in range(1, len(operations), AT_ONCE):
+        yield operations[start : start + AT_ONCE]
+
+
+class ParallelOperations:
+    """Operations that advance in lockstep, so that their requests are sent as one batch."""
+
+    # Send `requests` and pass the replies to `receive`, until none are left. `results` then has each operation's value
+    # or exception.
+
+    def __init__(self, operations: Iterable[Operation]) -> None:
+        self._operations = list(operations)
+        self.results: list[Any] = [None] * len(self._operations)
+        self.requests: list[Any] = []
+        # The index of each unfinished operation, and the number of its requests.
+        self._counts: list[tuple[int, int]] = []
+        self._advance([(index, None) for index in range(len(self._operations))])
+
+    def receive(self, replies: list[Any]) -> None:
+        """Resume each operation with its own replies."""
+        shares: list[tuple[int, list[Any] | None]] = []
+        start = 0
+        for index, count in self._counts:
+            shares.append((index, replies[start : start + count]))
+            start += count
+        self._advance(shares)
+
+    def _advance(self, shares: list[tuple[int, list[Any] | None]]) -> None:
+        self.requests, self._counts = [], []
+        for index, replies in shares:
+            try:
+                requests = self._operations[index].send(replies)  # type: ignore[arg-type]
+            except StopIteration as end:
+                self.results[index] = end.value
+            except HoldfastError as error:
+                self.results[index] = error
+            else:
+                self._add(index, requests)
+
+    def _add(self, index: int, requests: Sequence[Any]) -> None:
+        self.requests += requests
+        self._counts.append((index, len(requests)))

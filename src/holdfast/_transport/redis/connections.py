@@ -1,0 +1,284 @@
+"""Connections to a Redis server: one for a single thread, and one that all tasks of an event loop share."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from collections.abc import Callable
+from typing import Any, cast
+
+from ..._util import descriptors
+from ..._util.clock import monotonic
+from ..._util.messages import get_logger
+from ..._util.secret_url import hide_variables
+from ...errors import HoldfastError, OutcomeUnknown, Unavailable
+from ...model import NEVER_S
+from .protocol import ReplyParser, connection_error
+from .target import RedisTarget
+
+log = get_logger("holdfast.redis")
+
+
+def outcome_unknown(where: str, why: object) -> OutcomeUnknown:
+    return OutcomeUnknown(f"Redis at {where} may or may not have executed the request: {why}")
+
+
+class RedisConnection:
+    """A connection to one Redis server, used by one thread at a time."""
+
+    @hide_variables
+    def __init__(self, server: RedisTarget, timeout_s: float) -> None:
+        started = monotonic()
+        connection: Any = server.connection(timeout_s)
+        try:
+            connection.connect()
+        except Exception as error:
+            raise connection_error(error, server.where, monotonic() - started) from error
+        self.sock: Any = connection._sock
+        connection._sock = None  # otherwise redis-py would close the socket
+        descriptors.watch_socket(self.sock)
+        self.where = server.where
+        self.idle_since = 0.0
+        self.closed = False
+        self._socket_timeout_s = -1.0  # the timeout last set on the socket, or -1 if unknown
+        self._replies = ReplyParser()
+
+    def is_fresh(self) -> bool:
+        """Return whether the connection is open and has no unread data."""
+        self._socket_timeout_s = -1.0
+        try:
+            self.sock.settimeout(0)
+            self.sock.recv(1)
+        except (BlockingIOError, InterruptedError):
+            return True
+        except OSError as error:
+            # With nothing to read, a TLS socket raises SSLWantReadError instead of BlockingIOError.
+            return type(error).__name__ == "SSLWantReadError"
+        return False
+
+    def ask(self, payload: bytes, timeout_s: float) -> Any:
+        """Send one request, and return its reply, or an `OutcomeUnknown` if there is none."""
+        if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
+            # Setting the timeout costs a system call, so one that is close enough is kept.
+            self._socket_timeout_s = timeout_s
+            self.sock.settimeout(timeout_s)
+        replies: list[Any] = []
+        try:
+            self.sock.sendall(payload)
+            data = self.sock.recv(1024)  # enough for most replies, and quicker than a large buffer
+            if data == b":1\r\n":  # the usual reply to the release of a lock
+                return 1
+            reply = self._replies.read_one(data)
+            if reply is not None:
+                return reply
+            replies += self._replies.feed(data)
+            if not replies:
+                self._read_rest(replies, 1, timeout_s)
+        except (OSError, OutcomeUnknown) as error:
+            return self._fail(error, timeout_s)
+        return replies[0]
+
+    def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
+        """Send ``count`` encoded commands, and return their replies, with an `OutcomeUnknown` for each missing one."""
+        if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
+            self._socket_timeout_s = timeout_s
+            self.sock.settimeout(timeout_s)
+        replies: list[Any] = []
+        try:
+            self.sock.sendall(payload)
+            replies += self._replies.feed(self.sock.recv(65536))
+            if len(replies) < count:
+                self._read_rest(replies, count, timeout_s)
+        except (OSError, OutcomeUnknown) as error:
+            replies += [self._fail(error, timeout_s)] * (count - len(replies))
+        return replies
+
+    def _fail(self, error: Exception, timeout_s: float) -> OutcomeUnknown:
+        self.close()
+        why = f"no reply within {timeout_s:.1f} s" if isinstance(error, TimeoutError) else error
+        return outcome_unknown(self.where, why)
+
+    def _read_rest(self, replies: list[Any], count: int, timeout_s: float) -> None:
+        until = monotonic() + timeout_s
+        self._socket_timeout_s = -1.0
+        while len(replies) < count:
+            left_s = until - monotonic()
+            if left_s <= 0:
+                raise TimeoutError
+            self.sock.settimeout(left_s)
+            data = self.sock.recv(65536)
+            if not data:
+                raise OutcomeUnknown("the Redis server closed the connection before replying")
+            replies += self._replies.feed(data)
+
+    def close(self) -> None:
+        self.closed = True
+        descriptors.check()
+        self.sock.close()
+
+
+class SharedRedisConnection(asyncio.Protocol):
+    """A connection to one Redis server, on which all tasks of an event loop pipeline their requests."""
+
+    def __init__(self, connection: Any, where: str, on_reply: Callable[[Any], None] | None = None) -> None:
+        self._loop = asyncio.get_running_loop()
+        # Keep the writer alive, because a garbage-collected writer closes the connection.
+        self._writer = connection._writer
+        connection._reader = connection._writer = None  # otherwise redis-py would close the connection
+        self._replies = ReplyParser()
+        # For each unanswered request: its future, when it was sent, and when it times out.
+        self._waiting: deque[tuple[asyncio.Future[Any], float, float]] = deque()
+        # All requests share one timer, because requests rarely time out.
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = NEVER_S
+        self.on_reply = on_reply or self._resolve_next
+        self.where = where
+        self.received_at = self._loop.time()
+        self.lost: asyncio.Future[None] = self._loop.create_future()
+        self.transport = cast(asyncio.Transport, self._writer.transport)
+        self._former_protocol = self.transport.get_protocol()
+        self.transport.set_protocol(self)
+        if self.transport.is_closing():
+            self.connection_lost(None)
+
+    @property
+    def closed(self) -> bool:
+        return self.lost.done() or self.transport.is_closing()
+
+    def is_idle(self, for_s: float) -> bool:
+        """Return whether no request is pending, and nothing has been received for more than ``for_s``."""
+        return not self._waiting and self._loop.time() - self.received_at > for_s
+
+    def data_received(self, data: bytes) -> None:
+        self.received_at = self._loop.time()
+        try:
+            if len(self._waiting) == 1 and self._replies.is_idle:
+                reply = self._replies.read_one(data)
+                if reply is not None:
+                    self.on_reply(reply)
+                    return
+            for reply in self._replies.feed(data):
+                self.on_reply(reply)
+        except HoldfastError as error:
+            self.fail(error)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._former_protocol.connection_lost(exc)
+        if not self.lost.done():
+            self.lost.set_result(None)
+        if self._timer is not None:
+            self._timer.cancel()
+        error = outcome_unknown(self.where, exc or "the server closed the connection")
+        while self._waiting:
+            self._resolve_next(error)
+
+    def _resolve_next(self, reply: Any) -> None:
+        """Pass a reply to the oldest waiting request, because Redis replies in the order of the requests."""
+        if self._waiting:
+            future = self._waiting.popleft()[0]
+            if not future.done():
+                future.set_result(reply)
+
+    def send(self, payload: bytes, timeout_s: float = NEVER_S) -> asyncio.Future[Any]:
+        """Send ``payload``, one encoded Redis command, and return a future for its reply."""
+        if self.closed:
+            future = self._loop.create_future()
+            future.set_result(self._not_sent())
+            return future
+        return self.send_now(payload, timeout_s)
+
+    def send_now(self, payload: bytes, timeout_s: float) -> asyncio.Future[Any]:
+        """Send one request on a connection that is known to be open. Return a future for the reply."""
+        future = self._expect_reply(timeout_s)
+        self.transport.write(payload)
+        return future
+
+    async def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
+        """Send several requests at once. Return a reply or an exception for each of them."""
+        if self.closed:
+            return [self._not_sent()] * count
+        futures = [self._expect_reply(timeout_s) for _ in range(count)]
+        self.transport.write(payload)
+        return [await future for future in futures]
+
+    def _not_sent(self) -> Unavailable:
+        return Unavailable(f"the connection to Redis at {self.where} was lost before the request was sent")
+
+    def _expect_reply(self, timeout_s: float) -> asyncio.Future[Any]:
+        future: asyncio.Future[Any] = self._loop.create_future()
+        sent_at = self._loop.time()
+        until = sent_at + timeout_s
+        self._waiting.append((future, sent_at, until))
+        if until < self._timer_at:
+            self._set_timer(until)
+        return future
+
+    def _set_timer(self, at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = at
+        self._timer = None if at == NEVER_S else self._loop.call_at(at, self._time_out)
+
+    def _time_out(self) -> None:
+        """Give an `OutcomeUnknown` error to each pending request that has timed out.
+
+        If the server has sent nothing at all since such a request went out, also close the connection.
+        """
+        now = self._loop.time()
+        silence: OutcomeUnknown | None = None
+        for future, sent_at, until in self._waiting:
+            if until <= now and not future.done():
+                error = outcome_unknown(self.where, f"no reply within {until - sent_at:.1f} s")
+                future.set_result(error)
+                if self.received_at <= sent_at:
+                    silence = error
+        self._set_timer(min((until for future, _, until in self._waiting if not future.done()), default=NEVER_S))
+        if silence is not None:
+            self.fail(silence)
+
+    def fail(self, error: Exception) -> None:
+        """Close the connection because of an error. Tasks that wait for a reply get an `OutcomeUnknown` exception."""
+        log.info("closing a connection to Redis at %s because of an error: %s", self.where, error)
+        self.transport.abort()
+
+    def close(self) -> None:
+        self.transport.close()
+
+    def abandon(self) -> None:
+        """Drop the connection in a forked child. The parent can still use it."""
+        sock = self.transport.get_extra_info("socket")
+        null = os.open(os.devnull, os.O_RDWR)
+        os.dup2(null, sock.fileno(), inheritable=False)
+        os.close(null)
+        _abandoned.append(self)
+
+
+_abandoned: list[SharedRedisConnection] = []
+"""Connections of a parent process, kept so that no destructor in the forked child touches the parent's event loop."""
+
+
+@hide_variables
+async def open_connection(
+    server: RedisTarget, timeout_s: float, on_reply: Callable[[Any], None] | None = None
+) -> SharedRedisConnection:
+    loop = asyncio.get_running_loop()
+    started = loop.time()
+    task = asyncio.current_task()
+    assert task is not None
+    cancelling = task.cancelling()
+    connection = server.connection(timeout_s)
+    try:
+        async with asyncio.timeout(timeout_s):
+            await connection.connect()
+        if task.cancelling() > cancelling:
+            # Before Python 3.12, redis-py may ignore a cancellation, because it uses wait_for().
+            raise asyncio.CancelledError
+    except (Exception, asyncio.CancelledError) as error:
+        writer, connection._reader, connection._writer = connection._writer, None, None
+        if writer is not None:
+            writer.close()
+        if isinstance(error, asyncio.CancelledError):
+            raise
+        raise connection_error(error, server.where, loop.time() - started) from error
+    return SharedRedisConnection(connection, server.where, on_reply)

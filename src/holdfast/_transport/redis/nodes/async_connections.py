@@ -1,0 +1,176 @@
+"""Connections to several Redis servers, one to each, that all tasks of an event loop share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic
+
+from ....errors import HoldfastError, Unavailable
+from ...tls import reason
+from ..connections import SharedRedisConnection, open_connection
+from ..protocol import ErrorReply, is_unknown_script
+from .connections import SILENT_S, RequestPacker
+from .group import K, NodeGroup, ServerIdentity
+from .handshake import greeting, identify
+
+
+class AsyncNodeConnection(Generic[K]):
+    """A connection to one of several Redis servers, shared by all tasks of an event loop."""
+
+    def __init__(
+        self,
+        group: NodeGroup[K],
+        node: K,
+        generation: int,
+        connection: SharedRedisConnection,
+        identity: ServerIdentity,
+        now: Callable[[], float],
+    ) -> None:
+        self.generation, self.identity = generation, identity
+        self.connection = connection
+        self._group, self._node = group, node
+        self._packer = RequestPacker(list(group.script_suffix(identity)))
+        self._now = now
+        self._owed = 0  # the number of requests sent on this connection that have not been answered yet
+        # When the connection last went from idle to awaiting a reply.
+        self._sent_at = 0.0
+        self._seen = (0.0, 0)
+
+    def send(self, request: Any, on_reply: Callable[[Any], None], is_awaited: Callable[[], bool] | None = None) -> None:
+        """Send a request, and call ``on_reply`` with the reply or an exception.
+
+        ``is_awaited`` returns whether the caller still waits for the reply.
+        """
+        if self._owed == 0:
+            self._sent_at = self._now()
+        elif self.silent_s() > SILENT_S:
+            error = Unavailable(f"Redis at {self.connection.where} has not replied for {SILENT_S} s")
+            self._group.timed_out(self._node, error)
+            self.connection.fail(error)
+        self._send(self._packer.pack(request), request, on_reply, is_awaited)
+
+    def _send(
+        self, payload: bytes, request: Any, on_reply: Callable[[Any], None], is_awaited: Callable[[], bool] | None
+    ) -> None:
+        self._owed += 1
+        self.connection.send(payload).add_done_callback(partial(self._receive, request, on_reply, is_awaited))
+
+    def _receive(
+        self,
+        request: Any,
+        on_reply: Callable[[Any], None],
+        is_awaited: Callable[[], bool] | None,
+        future: asyncio.Future[Any],
+    ) -> None:
+        self._owed -= 1
+        if future.cancelled():
+            return
+        reply = future.result()
+        if isinstance(reply, HoldfastError):
+            self._group.connection_lost(self._node, self.generation, reply, (request,))
+        elif type(reply) is ErrorReply:
+            if not is_unknown_script(reply):
+                self._group.error_reply(self._node, self.generation, reply.text)
+            elif (is_awaited is not None and is_awaited()) or self._group.must_run(request):
+                self._send(self._packer.pack(request, with_text=True), request, on_reply, is_awaited)
+                return
+            else:
+                self._packer.forgot(request)
+        on_reply(reply)
+
+    def silent_s(self) -> float:
+        """Return for how many seconds the server has been silent although a reply is due."""
+        return self._now() - max(self._sent_at, self.connection.received_at) if self._owed else 0.0
+
+    def has_progressed(self) -> bool:
+        """Return whether any data was sent or received since the last call of this method."""
+        before = self._seen
+        self._seen = (self.connection.received_at, self.connection.transport.get_write_buffer_size())
+        return self._seen[0] > before[0] or self._seen[1] < before[1]
+
+
+class AsyncNodeConnections(Generic[K]):
+    """The connections to several Redis servers, at most one to each, shared by all tasks of an event loop."""
+
+    def __init__(self, group: NodeGroup[K]) -> None:
+        self.connecting: dict[K, asyncio.Task[HoldfastError | None]] = {}
+        self._group = group
+        self._open: dict[K, AsyncNodeConnection[K]] = {}
+        self._refusal: HoldfastError | None = None
+
+    def get(self, node: K) -> AsyncNodeConnection[K] | None:
+        found = self._open.get(node)
+        if found is None:
+            return None
+        if found.connection.closed or found.generation != self._group.generations[node]:
+            found.connection.close()
+            del self._open[node]
+            return None
+        return found
+
+    def connect(self, node: K, timeout_s: float) -> asyncio.Task[HoldfastError | None]:
+        """Return the task that connects to a node, started if need be. Its result is None or the exception."""
+        task = self.connecting.get(node)
+        if task is None:
+            task = self.connecting[node] = asyncio.create_task(self._connect(node, timeout_s), name="holdfast-connect")
+        return task
+
+    async def _connect(self, node: K, timeout_s: float) -> HoldfastError | None:
+        failure: HoldfastError
+        try:
+            self._open[node] = await self._connected(node, timeout_s)
+        except HoldfastError as error:
+            failure = error
+        except Exception as error:
+            failure = Unavailable(f"no connection to Redis at {self._group.targets[node].where}: {reason(error)}")
+        else:
+            return None
+        finally:
+            self.connecting.pop(node, None)
+        try:
+            self._group.connect_failed(node, failure)
+        except HoldfastError as refusal:
+            self._refusal = refusal
+        return failure
+
+    async def _connected(self, node: K, timeout_s: float) -> AsyncNodeConnection[K]:
+        generation, target = self._group.generations[node], self._group.targets[node]
+        now = asyncio.get_running_loop().time
+        until = now() + timeout_s
+        connection = await open_connection(target, timeout_s)
+        try:
+            payload, count = greeting(self._group)
+            left_s = max(0.01, until - now())
+            identity = identify(await connection.exchange(payload, count, left_s), target.where, self._group.kind)
+            self._group.connected(node, identity)
+            return AsyncNodeConnection(self._group, node, generation, connection, identity, now)
+        except BaseException:
+            connection.close()
+            raise
+
+    async def wait_connected(self, timeout_s: float) -> None:
+        """Wait until one of the attempts to connect has ended, or for ``timeout_s``."""
+        await asyncio.wait(self.connecting.values(), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+
+    def raise_refusal(self) -> None:
+        """Raise, once, a configuration error that connecting found, such as two addresses of the same server."""
+        refusal, self._refusal = self._refusal, None
+        if refusal is not None:
+            raise refusal
+
+    async def close(self) -> None:
+        connecting = list(self.connecting.values())
+        for task in connecting:
+            task.cancel()
+        await asyncio.gather(*connecting, return_exceptions=True)
+        while self._open:  # other tasks may remove broken connections while this one waits
+            _, opened = self._open.popitem()
+            opened.connection.close()
+            await opened.connection.lost
+
+    def abandon(self) -> None:
+        for opened in self._open.values():
+            if not opened.connection.closed:
+                opened.connection.abandon()

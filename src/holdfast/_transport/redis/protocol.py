@@ -1,0 +1,344 @@
+"""The Redis wire protocol: encoding commands, parsing replies, and turning error replies into exceptions.
+
+redis-py only opens the connections, which covers TLS, passwords and the database. Then holdfast uses the sockets
+itself, because redis-py would spend as much time on a request as the server does.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from ... import model
+from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
+from ...model import Signal
+from ..tls import reason
+from .script import Script
+
+MAX_RESENDS = 4
+"""How often a call is resent at most: for an unknown script, or after its `ScriptCall.refusal`."""
+
+CHANNELS = "holdfast:"
+"""The prefix of holdfast's channels and keys."""
+
+MAYBE_REPLACED = frozenset(("LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "READONLY", "UNBLOCKED"))
+"""The error codes of a server that refuses writes. It may have been replaced, so the client reconnects."""
+
+ACL_HELP = (
+    f"the Redis user needs ACL permissions for the keys ~{CHANNELS}*, the channels &{CHANNELS}* and the "
+    "commands +ping +time +scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace "
+    "+@string +@hash +@sortedset -@dangerous"
+)
+
+
+class ErrorReply:
+    __slots__ = ("text",)
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+    @property
+    def code(self) -> str:
+        return error_code(self.text)
+
+
+_CODE_IN_SCRIPT = re.compile(r"^ERR Error running script .*: -([A-Z]+) ")
+
+
+def error_code(text: str) -> str:
+    """Return the word in an error message that names the kind of error, such as READONLY."""
+    # Redis 6.2 and earlier wrap an error inside a script in another message.
+    in_script = _CODE_IN_SCRIPT.match(text)
+    return in_script[1] if in_script else text.partition(" ")[0]
+
+
+class CrossSlot(Unsupported):
+    """The CROSSSLOT error of a Redis cluster: a Lua script was called with keys from different hash slots."""
+
+
+def bulk(value: str | bytes) -> bytes:
+    """Encode one argument of a Redis command."""
+    data = value.encode() if isinstance(value, str) else value
+    return b"$%d\r\n%b\r\n" % (len(data), data)
+
+
+def pack(*args: str | bytes) -> bytes:
+    """Encode a Redis command. The first argument is its name."""
+    return b"*%d\r\n%b" % (len(args), b"".join(map(bulk, args)))
+
+
+class ScriptCall:
+    """A call of a Lua script. ``rest`` has its ``count`` keys and arguments, already encoded."""
+
+    __slots__ = ("count", "rest", "script")
+
+    ready: bytes | None = None
+    """The whole command, if a subclass has encoded it in advance for speed."""
+
+    refusal: bytes | int | None = None
+    """The reply, if any, after which ``self.replacement()`` is sent instead."""
+
+    def __init__(self, script: Script, count: int, rest: bytes) -> None:
+        self.script = script
+        self.count = count
+        self.rest = rest
+
+    def replacement(self) -> ScriptCall:
+        raise NotImplementedError
+
+    def by_sha(self) -> bytes:
+        return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_sha, self.rest)
+
+    def by_text(self) -> bytes:
+        return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_text, self.rest)
+
+
+class FieldRemoval(ScriptCall):
+    """A plain HDEL in place of a script call. ``rest`` has the key and the field."""
+
+    __slots__ = ()
+
+    refusal = 0
+
+    def by_sha(self) -> bytes:
+        return b"*3\r\n$4\r\nHDEL\r\n" + self.rest
+
+    by_text = by_sha
+
+
+class WaitCommand(bytes):
+    """An encoded WAIT command, which waits until replicas have received the connection's earlier writes."""
+
+    __slots__ = ()
+
+
+def pack_body(body: ScriptCall | bytes) -> bytes:
+    return body.by_sha() if isinstance(body, ScriptCall) else body
+
+
+def is_unknown_script(reply: Any) -> bool:
+    return type(reply) is ErrorReply and reply.text.startswith("NOSCRIPT")
+
+
+def following(body: Any, reply: Any) -> ScriptCall | None:
+    if isinstance(body, ScriptCall) and body.refusal is not None and reply == body.refusal:
+        return body.replacement()
+    return None
+
+
+def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
+    """Return the indexes of the requests to send again. Refused ones are replaced in ``bodies``."""
+    again: list[int] = []
+    for i, reply in enumerate(replies):
+        if other := following(bodies[i], reply):
+            bodies[i] = other
+            again.append(i)
+        elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again and again[-1] == i - 1):
+            # WAIT applies to the request before it, so it is resent with that.
+            again.append(i)
+    return again
+
+
+def pack_with_sources(bodies: Sequence[Any]) -> bytes:
+    """Encode requests so that the first call of each script includes its source."""
+    known: set[int] = set()
+    payload: list[bytes] = []
+    for body in bodies:
+        if not isinstance(body, ScriptCall) or isinstance(body, FieldRemoval):
+            payload.append(pack_body(body))
+            continue
+        payload.append(body.by_sha() if id(body.script) in known else body.by_text())
+        known.add(id(body.script))
+    return b"".join(payload)
+
+
+class ReplyParser:
+    """Parses the replies of a Redis server. The data may arrive in pieces of any size."""
+
+    __slots__ = ("_need", "_open", "_pieces", "_size")
+
+    def __init__(self) -> None:
+        self._pieces: list[bytes] = []
+        self._size = 0
+        # The least size of the next reply in bytes.
+        self._need = 0
+        # Incomplete arrays, each with its final length, the outermost first.
+        self._open: list[tuple[list[Any], int]] = []
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no reply is partly received."""
+        return not (self._pieces or self._open)
+
+    def read_one(self, piece: bytes) -> Any:
+        """Return the value if ``piece`` is exactly one integer or bulk string, and otherwise None.
+
+        This is a fast path, for use only while `is_idle`. After None, pass the same bytes to `feed`.
+        """
+        if piece[-2:] != b"\r\n":
+            return None
+        kind = piece[:1]
+        if kind == b"$":
+            head, _, text = piece[1:-2].partition(b"\r\n")
+            return text if len(text) == int(head) else None
+        return int(piece[1:-2]) if kind == b":" and piece.count(b"\r\n") == 1 else None
+
+    def feed(self, piece: bytes) -> list[Any]:
+        """Return the replies that ``piece`` completes. An incomplete one is kept for the next call."""
+        data = piece
+        if self._pieces:
+            self._pieces.append(piece)
+            self._size += len(piece)
+            if self._size < self._need:
+                return []
+            data = b"".join(self._pieces)
+            self._pieces, self._need = [], 0
+        done: list[Any] = []
+        at = 0
+        while (end := data.find(b"\r\n", at)) >= 0:
+            kind, line, stop = data[at], data[at + 1 : end], end + 2
+            value: Any
+            if kind == 36:  # "$" starts a bulk string
+                size = int(line)
+                if size < 0:
+                    value = None
+                else:
+                    stop += size + 2
+                    if len(data) < stop:
+                        self._need = stop - at
+                        break
+                    value = data[end + 2 : stop - 2]
+            elif kind == 58:  # ":" begins an integer
+                value = int(line)
+            elif kind == 43:  # "+" begins a simple string
+                value = line
+            elif kind == 45:  # 45 is "-", which begins an error reply.
+                value = ErrorReply(line.decode(errors="replace"))
+            elif kind == 42:  # "*" starts an array
+                value, count = [], int(line)
+                if count > 0:
+                    at = stop = _read_strings(data, stop, value, count)
+                    if len(value) < count:
+                        self._open.append((value, count))
+                        continue
+            else:
+                raise OutcomeUnknown(f"the server does not speak the Redis protocol: {data[at : at + 40]!r}")
+            at = stop
+            while self._open:
+                items, count = self._open[-1]
+                items.append(value)
+                if len(items) < count:
+                    break
+                value = items
+                self._open.pop()
+            else:
+                done.append(value)
+                if at == len(data):
+                    return done
+        if at < len(data):
+            self._pieces, self._size = [data[at:]], len(data) - at
+        return done
+
+
+def _read_strings(data: bytes, at: int, items: list[Any], count: int) -> int:
+    """Append up to ``count`` bulk strings, from ``at`` on, to ``items``. Return the index after the last one."""
+    find, append, size = data.find, items.append, len(data)
+    for _ in range(count):
+        end = find(b"\r\n", at)
+        if end < 0 or data[at] != 36:  # 36 is "$", which begins a bulk string.
+            break
+        length = int(data[at + 1 : end])
+        if length < 0:
+            append(None)
+            at = end + 2
+            continue
+        stop = end + 2 + length
+        if size < stop + 2:
+            break
+        append(data[end + 2 : stop])
+        at = stop + 2
+    return at
+
+
+_SIGNALS = {b"a": (model.ADMITTED,), b"w": (model.WANTED,), b"b": (model.WANTED, model.ADMITTED), b"c": (model.CHECK,)}
+"""The kinds of signal by the first byte of a message. The rest of the message is the claim's id."""
+
+
+def parse_signals(message: bytes, address: str | None) -> Iterable[Signal]:
+    """Return the signals in a message. ``address`` is set if it came on the channel of a turnstile."""
+    if address:
+        return (Signal(model.CHANGED, address),)
+    return [Signal(kind, message[1:].decode()) for kind in _SIGNALS.get(message[:1], ())]
+
+
+def reply_or_error(reply: Any) -> Any:
+    """Return the exception for an error reply, and any other reply unchanged."""
+    return exception_for(reply.text) if type(reply) is ErrorReply else reply
+
+
+def exception_for(text: str) -> HoldfastError:
+    code = error_code(text)
+    # Before a login, Redis accepts only small requests, and answers a larger script call with 'unauthenticated'.
+    if (
+        code in ("NOAUTH", "WRONGPASS")
+        or "unauthenticated" in text
+        or "invalid password" in text
+        or "invalid username" in text.lower()
+    ):
+        return Misuse(f"Redis refused the user or password: {text}; give them in the URL: redis://user:password@host")
+    if code == "NOPERM" or "ACL failure" in text or "user executing the script can't" in text:
+        return Misuse(f"Redis forbids a command, key or channel that holdfast needs: {text}; {ACL_HELP}")
+    if code == "READONLY":
+        return Unavailable(f"this Redis is a read-only replica: {text}; connect to the primary")
+    if code == "LOADING":
+        return Unavailable(f"this Redis has just started and still loads its data: {text}")
+    if code == "OOM" or "OOM command" in text:
+        return Unavailable(
+            f"Redis is out of memory and accepts no new locks or values: {text}; raise maxmemory or delete data"
+        )
+    if code in ("MOVED", "ASK", "CROSSSLOT"):
+        kind = CrossSlot if code == "CROSSSLOT" else Unsupported
+        return kind(f"this Redis is a node of a cluster: connect to redis+cluster://host,host instead ({text})")
+    if code == "TRYAGAIN":
+        return Unavailable(
+            f"the cluster is moving the hash slot of the requested lock or value to another node: {text}"
+        )
+    if code == "CLUSTERDOWN":
+        return Unavailable(
+            f"no node of the cluster serves the hash slot of the requested lock or value at present: {text}"
+        )
+    if code == "NOREPLICAS":
+        return Unavailable(f"Redis refuses writes, because it has too few replicas (min-replicas-to-write): {text}")
+    if "non deterministic" in text:
+        return Misuse(f"this Redis is too old, holdfast needs Redis 5 or newer: {text}")
+    if code == "WRONGTYPE" or "WRONGTYPE" in text:
+        return Misuse(
+            f"another program uses one of holdfast's Redis keys (Redis replied: {text}); connect with a "
+            "namespace= of your own"
+        )
+    if "SELECT is not allowed in cluster mode" in text:
+        return Misuse(
+            f"this cluster has only the database 0 (Redis replied: {text}); remove the database number from the "
+            "end of the URL"
+        )
+    if "DB index" in text:
+        return Misuse(
+            f"Redis has no such database: {text}; change the number at the end of the URL, or increase the "
+            "server setting 'databases'; on a cluster with Valkey 9 or newer, that setting is called "
+            "'cluster-databases'"
+        )
+    if "unknown command" in text:
+        return Misuse(f"this Redis lacks a command that holdfast needs: {text}")
+    return Unavailable(f"Redis refused the request: {text}")
+
+
+def connection_error(error: BaseException, where: str, tried_s: float) -> HoldfastError:
+    # valkey-py has its own exception classes with the same names, so compare the names.
+    kinds = {kind.__name__ for kind in type(error).__mro__}
+    text = reason(error) or type(error).__name__
+    if "AuthenticationError" in kinds and "NOAUTH" not in text and "WRONGPASS" not in text:
+        return exception_for(f"WRONGPASS {text}")
+    if kinds & {"ResponseError", "AuthenticationError"}:
+        return exception_for(text)
+    return Unavailable(f"no connection to Redis at {where} (tried for {tried_s:.1f} s): {text}")

@@ -1,0 +1,110 @@
+"""What the URLs of all engines have in common: hosts, ports and options, and the decoder for document stores."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from urllib.parse import parse_qsl, quote, unquote
+
+from ..errors import Misuse, shown
+
+_NO_HOST = re.compile(r"[\s&=;,#?@/]")
+
+
+def is_port(text: str) -> bool:
+    """Return whether a text is the number of a TCP port, from 1 to 65535."""
+    # Check the text first, because int() fails for very long numbers and for digits such as "²".
+    return len(text) <= 5 and text.isascii() and text.isdigit() and 0 < int(text) < 65536
+
+
+def is_host(text: str) -> bool:
+    """Return whether ``text`` looks like a host name or an IP address.
+
+    It must not be empty, or contain whitespace or URL punctuation such as ``/``, ``@`` or ``?``.
+    """
+    return text != "" and _NO_HOST.search(text) is None
+
+
+def parse_options(query: str, *, may_be_empty: bool = True) -> dict[str, str]:
+    """Return the options that follow the ``?`` of a URL. Raises `Misuse` if one has no value, or two."""
+    options: dict[str, str] = {}
+    # An @ in the query suggests that the URL was split at a ? inside the password. Errors
+    # must not quote the query then.
+    is_secret = "@" in query
+    if any(pair and "=" not in pair for pair in query.split("&")):
+        raise Misuse(
+            "an option of this URL has no value: write options as ?name=value&name=value; a ? in a password must "
+            "be written as %3F"
+        )
+    if not may_be_empty and any(pair.endswith("=") for pair in query.split("&")):
+        raise Misuse("an option of this URL has an empty value: set it, or leave the option out")
+    for name, value in parse_qsl(query, keep_blank_values=True):
+        if options.setdefault(name, value) != value:
+            raise Misuse(f"this URL has two values for {'an option' if is_secret else f'the option {shown(name)}'}")
+    return options
+
+
+class StoreUrl:
+    """The percent-decoded parts of ``scheme://user:password@server/path?options``, the URL of a document store.
+
+    ``known`` has the options that the store takes; None allows any. Without ``has_login``, an @ is part of the server.
+    The path has no slash at either end. Raises `Misuse` if the URL is not valid, and never quotes a password.
+    """
+
+    def __init__(
+        self, url: str, known: Collection[str] | None, *, has_login: bool = True, may_be_empty: bool = False
+    ) -> None:
+        address, _, query = url.partition("?")
+        self.scheme, _, rest = address.partition("://")
+        self.options = parse_options(query, may_be_empty=may_be_empty)
+        if known is not None and (unknown := sorted(set(self.options) - set(known))):
+            name = "with that name" if "@" in query else shown(unknown[0])
+            raise Misuse(f"a {self.scheme}:// URL has no option {name}; known: {', '.join(known)}")
+        server, _, self._written_path = rest.partition("/")
+        if "@" in self._written_path:
+            raise self.invalid()
+        login, _, server = server.rpartition("@") if has_login else ("", "", server)
+        user, _, password = login.partition(":")
+        try:
+            self.user, self.password, self.server, path = (
+                unquote(part, errors="strict") for part in (user, password, server, self._written_path)
+            )
+        except UnicodeDecodeError:
+            raise Misuse(f"a % in this {self.scheme}:// URL encodes no UTF-8: write é as %C3%A9, % as %25") from None
+        self.path = path.strip("/")
+
+    def invalid(self) -> Misuse:
+        """Return the error for a URL that cannot be split, which a password mostly causes."""
+        return Misuse(
+            f"the host or port in this {self.scheme}:// URL is not valid; if it has a password or token, "
+            "percent-encode any / ? # @ : % in it (as %2F %3F %23 %40 %3A %25)"
+        )
+
+    def host_and_port(self, port: int, host: str = "") -> tuple[str, int]:
+        """Return the server's host, without the brackets of IPv6, and its port. The arguments are the defaults."""
+        found = re.fullmatch(r"(?:\[(.+)\]|([^:\[\]]*))(?::(.*))?", self.server)
+        if not found or not is_host(host := found[1] or found[2] or host) or not is_port(found[3] or str(port)):
+            raise self.invalid()
+        return host, int(found[3] or port)
+
+    def choice(self, option: str, *values: str) -> str:
+        """Return the value of an option, which must be among ``values``. The first of them is the default."""
+        if (value := self.options.get(option, values[0])) not in values:
+            raise Misuse(f"the URL option {option}= must be {' or '.join(values)}, not {shown(value)}")
+        return value
+
+    def literal_path(self, option: str) -> str:
+        """Return the path, or the option that stands for it, for a store whose path was released undecoded.
+
+        A path that decoding changes could mean two places, so it is refused.
+        """
+        written = self._written_path.strip("/")
+        if written != self.path:
+            raise Misuse(
+                f"the {option} in this {self.scheme}:// URL could be {shown(self.path)} or {shown(written)}: "
+                f"leave it out of the path, and write ?{option}={quote(written)} for the second, "
+                "where this URL has kept its locks so far"
+            )
+        if written and option in self.options:
+            raise Misuse(f"this URL names its {option} twice: leave out the path or {option}=")
+        return self.options.get(option, written)
