@@ -1,7 +1,7 @@
 """Benchmark a lock on each server setup that `holdfast choose lock` can recommend, with the recommended settings.
 
-``python -m bench.choosing`` writes the results to src/holdfast/choose/measured/deployments.json, which ships with the
-package. It uses `holdfast._commands.choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
+``python -m bench.choosing`` writes the results to choose/measured/deployments.json, which ships with the
+package. It uses `choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[1]
-MEASURED = ROOT / "src" / "holdfast" / "choose" / "measured"
+MEASURED = ROOT / "src" / "holdfast" / "_commands" / "choose" / "measured"
 PAGES = {
     "locks": "docs/measured/locks.md",
     "waiting": "docs/measured/waiting.md",

@@ -139,7 +139,7 @@ def blocking_files() -> dict[Path, str]:
     """
     with TemporaryDirectory() as folder:
         for origin, target in FILES.items():
-            drive = f"from {'.' * len(Path(target).parts)}runtimes.threads import drive"
+            drive = f"from {'.' * len(Path(target).parts)}_runtime.threads import drive"
             text = translate((PACKAGE / origin).read_text(encoding="utf-8"))
             # Add the import of `drive` to every file. Ruff runs below, and removes the import
             # from files that do not use it.

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast._runtime.threads import drive
 from holdfast._util.numbers import percentile
 from holdfast.lab.servers.quorum import QuorumServers
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance import map_cell
 

@@ -12,6 +12,9 @@ from __future__ import annotations
 
 import importlib
 
+from ._migration.old_paths import OldPaths as _OldPaths
+from ._migration.old_paths import old_submodule as _old_submodule
+
 # Type checkers treat this name as True. Importing it from `typing` would double this module's import time.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     )
     from .model import Change
     from .placement import Anchor, BoundedLoads, Choose, HashRing, Jump, Maglev, MultiProbe, Node, Rendezvous
+    from .store.client.admin import StoreAdmin
     from .store.client.blocking import ShardedStore
     from .store.data.map import Server
     from .sync import Both, connect
@@ -42,6 +46,7 @@ _EXPORTS_BY_MODULE = {
     "model": "Change",
     "core.locks.waiting": "Queue Adaptive Spin Poll Backoff",
     "compat": "ConsistentHash DistributedLock",
+    "store.client.admin": "StoreAdmin",
     "store.client.blocking": "ShardedStore",
     "store.data.map": "Server",
     "errors": "AcquireTimeout HoldfastError LeaseLost Misuse OutcomeUnknown StaleToken Unavailable Unsupported",
@@ -76,6 +81,7 @@ __all__ = [
     "ShardedStore",
     "Spin",
     "StaleToken",
+    "StoreAdmin",
     "Unavailable",
     "Unsupported",
     "aio",
@@ -89,7 +95,7 @@ def __getattr__(name: str) -> Any:
     if name in ("aio", "testing"):
         return importlib.import_module(f".{name}", __name__)
     if name not in _MODULE_OF:
-        raise AttributeError(f"module 'holdfast' has no attribute {name!r}")
+        return _old_submodule(__name__, name)
     value = getattr(importlib.import_module(f".{_MODULE_OF[name]}", __name__), name)
     globals()[name] = value
     return value
@@ -97,3 +103,6 @@ def __getattr__(name: str) -> Any:
 
 def __dir__() -> list[str]:
     return sorted(__all__)
+
+
+_OldPaths.install()

@@ -15,10 +15,10 @@ from observer import Observer
 
 import holdfast
 from holdfast import LeaseLost, Misuse
-from holdfast._commands.status.evict import evict, find_claims
 from holdfast.integrations.celery import current_lease, locked
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
+from holdfast.sync.eviction import evict, find_claims
 
 pytestmark = [
     pytest.mark.live,

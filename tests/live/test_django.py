@@ -99,7 +99,7 @@ def refused(*command):
 
 LOSING = """
 import holdfast.testing
-from holdfast._commands.status.evict import evict, find_claims
+from holdfast.sync.eviction import evict, find_claims
 from shop.migrations import HERE
 
 

@@ -20,11 +20,10 @@ from least_privilege import as_user, make_redis_user
 from store_live import open_store
 
 import holdfast
-from holdfast import aio
+from holdfast import StoreAdmin, aio
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, Unavailable, Unsupported
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
 
 _names = count()

@@ -14,10 +14,10 @@ import pytest
 from commands import Commands
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 
 pytestmark = pytest.mark.live

@@ -13,10 +13,10 @@ import pytest
 from store_live import open_store
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast.errors import Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 
 pytestmark = pytest.mark.live

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast.errors import Misuse
-from holdfast.store.admin import StoreAdmin
 
 VALUES = {f"k{number}": b"%d" % number for number in range(50)}
 

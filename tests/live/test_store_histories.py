@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.lab.checkers import linearizable
 from holdfast.lab.history import VERSION, Event, by_time
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
-from holdfast.store.admin import StoreAdmin
 
 pytestmark = pytest.mark.live
 

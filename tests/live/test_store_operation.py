@@ -12,11 +12,11 @@ from commands import Commands
 from store_live import open_store
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast.errors import HoldfastError, Misuse, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 
 pytestmark = pytest.mark.live

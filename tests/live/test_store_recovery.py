@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast.errors import Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 
 pytestmark = pytest.mark.live

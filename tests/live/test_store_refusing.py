@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 from store_live import open_store
 
+from holdfast import StoreAdmin
 from holdfast.engines.sqlite import key_values
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.record import RecordKey, stored_key, unpack
 from holdfast.store.node.packing import key_prefix

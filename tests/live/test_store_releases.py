@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 import holdfast
+from holdfast import StoreAdmin
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.store.admin import StoreAdmin
 
 pytestmark = pytest.mark.live
 
@@ -25,7 +25,7 @@ NAME = "upgraded"
 
 PROGRAM = """
 import json, sys, holdfast
-from holdfast.store.admin import StoreAdmin
+from holdfast import StoreAdmin
 
 nodes, engine = json.loads(sys.argv[1]), sys.argv[2]
 if engine:

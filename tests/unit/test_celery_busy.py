@@ -16,10 +16,10 @@ from celery.signals import task_retry
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, Unavailable
-from holdfast._commands.status.evict import find_claims
 from holdfast.integrations.celery import locked
 from holdfast.lab.servers import eventually
 from holdfast.sync import Client
+from holdfast.sync.eviction import find_claims
 
 hf = holdfast.connect("memory://test_celery_busy")
 app = Celery("shop", broker="memory://", backend="cache+memory://", set_as_current=False)

@@ -15,13 +15,13 @@ from holdfast import AcquireTimeout, LeaseLost
 from holdfast.lab.servers import eventually
 
 ROOT = Path(holdfast.__file__).parent
-MEASURES = ("lab", "choose", "doctor")
+MEASURES = ("lab/", "_commands/choose/", "doctor/")
 """Folders that measure, and where nothing waits for a lock."""
 
 
 def test_only_one_module_takes_the_time_from_where_such_libraries_replace_it() -> None:
     for file in ROOT.rglob("*.py"):
-        if file.relative_to(ROOT).parts[0] not in (*MEASURES, "clock.py"):
+        if not file.relative_to(ROOT).as_posix().startswith((*MEASURES, "_util/clock.py")):
             found = re.findall(
                 r"^[^#`]*\b(?:time\.(?:time|monotonic)\b|from time import .*)", file.read_text(), re.MULTILINE
             )

@@ -5,20 +5,20 @@ from __future__ import annotations
 import ast
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import holdfast
 
 ROOT = Path(holdfast.__file__).parent
 PAGE = """
-    __main__ _pyinstaller cli console integrations choose lab store testing leadership jobs processes status compat
-    aio sync renewer_process doctor foreign_locks engines core runtimes runtime fence placement hooks contract model
-    numbers old_modules pickling text_input descriptors exits forks errors messages secret_url private_files
-    thread_queue chance clock interruptions
+    __main__ _pyinstaller cli console choose leadership jobs processes status integrations lab store testing compat
+    aio sync _renewer_process doctor _migration/foreign_locks engines _transport core _runtime fence routing placement
+    hooks contract model _util/pickling _util/text_input errors _util _migration
 """
 HOUSE = PAGE.split()
 CLIENTS = {
-    "redis": "engines",
+    "redis": "_transport",
     "kazoo": "engines",
     "psycopg": "engines",
     "sqlite3": "engines",
@@ -42,6 +42,13 @@ BESIDE_OURS = (ROOT / "lab" / "servers", ROOT / "lab" / "rivals")
 """Servers of one's own are asked whether they are well, and rivals use the clients that they use."""
 
 
+def room_of(parts: Sequence[str]) -> str:
+    """Return the entry of the page for a module's path below the package."""
+    if parts[0] == "_commands" and len(parts) > 1:
+        return parts[1]
+    return "/".join(parts[:2]) if "/".join(parts[:2]) in HOUSE else parts[0]
+
+
 def imports() -> list[tuple[Path, str, str]]:
     """Every import of the package: file, the room it stands in, and the full name of what it imports."""
     found = []
@@ -50,22 +57,22 @@ def imports() -> list[tuple[Path, str, str]]:
         package = ["holdfast", *parts[:-1]]
         for node in ast.walk(ast.parse(file.read_text())):
             if isinstance(node, ast.Import):
-                found += [(file, parts[0], name.name) for name in node.names]
+                found += [(file, room_of(parts), name.name) for name in node.names]
             elif isinstance(node, ast.ImportFrom):
                 base = package[: len(package) - node.level + 1] if node.level else []
                 module = ".".join([*base, *([node.module] if node.module else [])])
-                found += [(file, parts[0], f"{module}.{name.name}") for name in node.names]
+                found += [(file, room_of(parts), f"{module}.{name.name}") for name in node.names]
     return found
 
 
 def test_imports_run_down_the_page() -> None:
     for file, room, name in imports():
-        target = name.split(".")[1] if name.startswith("holdfast.") else ""
+        target = room_of(name.split(".")[1:]) if name.startswith("holdfast.") else ""
+        assert room in (*HOUSE, "__init__"), f"{file}: a room that is not on the page"
         if room == "__init__" or target in ("", room) or target not in HOUSE:
             continue
         if (file.relative_to(ROOT).as_posix(), name) in SHOWN_THERE:
             continue
-        assert room in HOUSE, f"{file}: a room that is not on the page"
         assert HOUSE.index(room) < HOUSE.index(target), f"{file} imports {name}, which stands above it"
 
 
@@ -80,7 +87,9 @@ def test_each_folder_of_the_store_imports_only_from_those_below_it() -> None:
 def test_placement_knows_only_errors_the_model_and_input_text() -> None:
     for file, room, name in imports():
         if room == "placement" and name.startswith("holdfast."):
-            assert name.split(".")[1] in ("placement", "errors", "model", "text_input"), f"{file} imports {name}"
+            assert room_of(name.split(".")[1:]) in ("placement", "errors", "model", "_util/text_input"), (
+                f"{file} imports {name}"
+            )
 
 
 def test_protocols_know_no_clock_socket_thread_or_loop() -> None:
@@ -105,7 +114,7 @@ def test_importing_holdfast_loads_neither_asyncio_nor_the_upper_rooms() -> None:
     for name in (
         "asyncio",
         "typing",
-        *(f"holdfast.{room}" for room in ("cli", "lab", "store", "jobs", "sync", "core")),
+        *(f"holdfast.{room}" for room in ("_commands", "lab", "store", "sync", "core")),
     ):
         assert name not in loaded
 
@@ -125,7 +134,7 @@ def test_a_blocking_client_loads_no_asyncio() -> None:
 
 def test_no_verb_needs_the_client_library_of_an_engine() -> None:
     missing = ["redis", "kazoo", "psycopg", "pymysql", "pymongo", "boto3", "botocore", "kubernetes"]
-    verbs = [f"holdfast._commands.cli.{file.stem}" for file in (ROOT / "cli").glob("*.py")]
+    verbs = [f"holdfast._commands.cli.{file.stem}" for file in (ROOT / "_commands" / "cli").glob("*.py")]
     code = f"import sys; sys.modules.update(dict.fromkeys({missing})); import {', '.join(verbs)}"
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")
@@ -149,7 +158,7 @@ def test_no_files_import_each_other() -> None:
     assert not needs, f"these files import each other: {sorted(needs)}"
 
 
-SAME_IDEA = {"aio", "sync", "engines", "runtimes"}
+SAME_IDEA = {"aio", "sync", "engines", "_runtime"}
 """Folders whose files implement one interface several times, with the same class names."""
 
 

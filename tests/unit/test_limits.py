@@ -77,7 +77,7 @@ SCRIPT = """
 import json, pathlib, resource, sys
 import holdfast, holdfast.aio, holdfast.fence
 from holdfast import placement
-import holdfast._commands.status.evict
+import holdfast.sync.eviction
 from holdfast import status
 from holdfast._commands.leadership import state_file
 from holdfast.placement import nodes_file

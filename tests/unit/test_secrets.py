@@ -17,7 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 from rich.pretty import pretty_repr
 
 import holdfast
-from holdfast import aio
+from holdfast import StoreAdmin, aio
 from holdfast._commands.cli.store_options import NODE
 from holdfast._util.secret_url import SecretUrl, without_passwords
 from holdfast.errors import HoldfastError, Misuse
@@ -28,7 +28,6 @@ from holdfast.integrations.starlette import lifespan
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.storm.targets import existing_target
-from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import Server, StoreMap
 
 SECRET = "s3cret"

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 import pytest
 
 import holdfast
-from holdfast._commands.status.evict import evict, find_claims
 from holdfast._runtime.threads import drive
 from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, StaleToken
 from holdfast.store.data.map import Server, StoreMap
 from holdfast.store.maintenance import map_cell as books
 from holdfast.store.maintenance.map_cell import ChangeProgress, MapCell
+from holdfast.sync.eviction import evict, find_claims
 
 MAP = StoreMap("s", "of-a-cell", {name: Server(f"redis://{name}") for name in "abcd"}, partitions=8)
 LATER = MAP.begun({name: Server(f"redis://{name}") for name in "abcde"})

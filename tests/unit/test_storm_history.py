@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from holdfast import HoldfastError
-from holdfast._commands.status.evict import FoundClaim, find_claims
 from holdfast.lab import history
 from holdfast.lab.checkers import CHECKERS
 from holdfast.lab.servers import aws, eventually
@@ -25,6 +24,7 @@ from holdfast.lab.storm.recorder import Recorder
 from holdfast.lab.storm.storm import judge
 from holdfast.lab.storm.targets import StormTarget
 from holdfast.sync import Client, connect
+from holdfast.sync.eviction import FoundClaim, find_claims
 
 LOCK = "lock:counter"
 START = {"at": 0.0, "what": "start", "version": 1, "workload": "counter"}

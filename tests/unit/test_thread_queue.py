@@ -85,4 +85,4 @@ def test_all_other_source_waits_on_this_queue() -> None:
     """Nothing else names a queue class of the standard library."""
     named = re.compile(r"^import queue as|^from queue import|\bqueue\.\w*Queue\b", re.MULTILINE)
     found = {file.relative_to(SOURCE).as_posix() for file in SOURCE.rglob("*.py") if named.search(file.read_text())}
-    assert found == {"thread_queue.py"}, "use ThreadQueue there"
+    assert found == {"_util/thread_queue.py"}, "use ThreadQueue there"

@@ -73,7 +73,8 @@ SECTIONS = {
             "store.client.bulk: StoredItem Restored*",
         ],
         "Administration": [
-            "store.client.admin: StoreAdmin PlannedChange* StoreStatus* NodeStatus*",
+            ": StoreAdmin",
+            "store.client.admin: PlannedChange* StoreStatus* NodeStatus*",
             "store.data.map: StoreMap*",
         ],
     },

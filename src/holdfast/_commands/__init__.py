@@ -1,0 +1,1 @@
+"""The command ``holdfast`` and all that only its verbs need. The library imports nothing from here."""

@@ -6,7 +6,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 _ROOT = Path(__file__).parent.parent
-_TOOLS = {"_pyinstaller", "__main__", "choose", "cli", "console", "integrations", "lab", "testing"}
+_TOOLS = {"_pyinstaller", "__main__", "_commands", "integrations", "lab", "testing"}
 """What a program gets only if it imports it."""
 
 

@@ -1,4 +1,1 @@
-"""Adapters that let the same code for locks and elections run on threads, asyncio or trio.
-
-The modules `threads`, `asyncio_tasks` and `trio_tasks` each implement the interface defined in `holdfast._runtime.interface`.
-"""
+"""What a protocol needs from outside (`interface`), and how threads, asyncio and trio provide it."""

@@ -1,0 +1,1 @@
+"""The connections to servers that the engines and the store share."""

@@ -11,14 +11,12 @@ from those later in this list:
 - `transport`: the connections to the nodes, and what a client knows about their health.
 - `node`: how a node carries out requests, as Redis scripts and in Python.
 - `data`: the types for the list of nodes, for stored values and for requests, and a cache of values that were read.
-
-The modules `admin`, `aio`, `blocking`, `map` and `operations` exist only so that old imports still work.
 """
 
+from functools import partial
 from typing import TYPE_CHECKING
 
-if not TYPE_CHECKING:
-    # Hide this module's `__getattr__` from type checkers. It would make them accept any misspelled name.
-    from ..old_modules import imported_on_use
+from .._migration.old_paths import old_submodule
 
-    __getattr__ = imported_on_use(__name__, "admin", "aio", "blocking", "map", "operations")
+if not TYPE_CHECKING:  # Type checkers would accept any misspelled name.
+    __getattr__ = partial(old_submodule, __name__)

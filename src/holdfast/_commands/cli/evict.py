@@ -8,7 +8,7 @@ import click
 
 from ...model import ClaimView
 from ...sync import Client
-from ..status.evict import TIMEOUT_S, evict, find_claims
+from ...sync.eviction import TIMEOUT_S, evict, find_claims
 from .engine_options import looking_options
 from .output import printable, say
 from .parameters import DURATION

@@ -23,7 +23,7 @@ from ..._util.messages import get_logger
 from ...errors import HoldfastError, Misuse
 from ...model import MAX_NAME_BYTES
 from ...sync import Client
-from ..status.evict import evict, find_claims
+from ...sync.eviction import evict, find_claims
 from .collector import FLEET, PART
 from .guard import RequestGuard, has_token
 from .stores import StoreOverview

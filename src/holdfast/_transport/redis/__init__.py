@@ -1,0 +1,1 @@
+"""Connections to Redis servers, and their wire protocol."""

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ..._commands.status.evict import FoundClaim, evict, find_claims
 from ..._util.clock import now
 from ...errors import HoldfastError
 from ...sync import Client
+from ...sync.eviction import FoundClaim, evict, find_claims
 from ..proxy import Way, every
 from ..servers.redis import RedisServer
 from .crew import MemberProcess, StormCrew

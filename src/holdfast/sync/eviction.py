@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ..._runtime.threads import drive
-from ..._util.messages import get_logger
-from ...core.eviction import ask_to_leave, is_supervised, remove_claim
-from ...model import ClaimView, Turnstile, check_name
-from ...sync import Client
-from .overview import look_at_turnstiles
+from .._runtime.threads import drive
+from .._util.messages import get_logger
+from ..core.eviction import ask_to_leave, is_supervised, remove_claim
+from ..model import ClaimView, Turnstile, check_name
+from .client import Client
 
 log = get_logger("holdfast.evict")
 
@@ -34,9 +33,10 @@ def find_claims(
     """
     if name:
         check_name(name)
+    session = client.session
+    (snapshot,) = drive(session.call_many([session.engine.look(Turnstile(kind, name, 1))]))
     return [
         FoundClaim(Turnstile(kind, name, snapshot.capacity), claim)
-        for snapshot in drive(look_at_turnstiles(client.session, [Turnstile(kind, name, 1)]))
         for claim in (snapshot.claims if include_waiting or token else snapshot.admitted)
         if token in (None, claim.token)
     ]

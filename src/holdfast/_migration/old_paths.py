@@ -1,0 +1,109 @@
+"""The import paths of earlier releases, for their programs and pickles.
+
+Every ``import holdfast`` loads this module, so it imports almost nothing.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+MOVED = {
+    "core.assignment": "core.partitions.assignment",
+    "core.assignment:Worker": "core.partitions.worker:Worker",
+    "core.chronicle": "core.changes",
+    "core.chronicle:Change": "core.changes:FailoverChange",
+    "core.chronicle:Step": "core.changes:ChangeStep",
+    "core.membership": "core.partitions.membership",
+    "core.recipe": "core.locks.options",
+    "core.roster": "core.groups.roster",
+    "core.waiting": "core.locks.waiting",
+    "engines.redis.target": "_transport.redis.target",
+    "lab.doctor": "doctor",
+    "lab.doctor:Report": "doctor:DoctorReport",
+    "lab.doctor.machine:Ntp": "doctor.machine:NtpState",
+    "store.admin": "store.client.admin",
+    "store.admin:NodeStatus": "store.maintenance.status:NodeStatus",
+    "store.admin:Planned": "store.client.admin:PlannedChange",
+    "store.admin:Status": "store.maintenance.status:StoreStatus",
+    "store.aio": "store.client.aio",
+    "store.blocking": "store.client.blocking",
+    "store.map": "store.data.map",
+    "store.operations": "store.client.operations",
+    "runtime": "_runtime.interface",
+    "runtimes": "_runtime",
+    "foreign_locks": "_migration.foreign_locks",
+    "clock": "_util.clock",
+    "pickling": "_util.pickling",
+    "secret_url": "_util.secret_url",
+    "choose": "_commands.choose",
+    "cli": "_commands.cli",
+    "console": "_commands.console",
+    "jobs": "_commands.jobs",
+    "leadership": "_commands.leadership",
+    "processes": "_commands.processes",
+    "status": "_commands.status",
+}
+"""The new place of a module with its submodules, or of a ``module:name`` that did not move with its module."""
+
+
+def _new_path(path: str) -> str | None:
+    """Return today's full path of a module, or None if ``path`` is no old path."""
+    package, *parts = path.split(".")
+    if package == "holdfast":
+        for length in range(len(parts), 0, -1):
+            if new := MOVED.get(".".join(parts[:length])):
+                return ".".join([package, new, *parts[length:]])
+    return None
+
+
+class _OldModule(ModuleType):
+    """A module at an old path. It has no names of its own, and shows those of the module at the new path."""
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("__") and name != "__all__":  # With the new `__path__`, submodules would be loaded twice.
+            raise AttributeError(name)
+        prefix = f"{self.__name__.removeprefix('holdfast.')}:"
+        if new := MOVED.get(prefix + name):
+            path, _, name = new.partition(":")
+            return getattr(import_module(f"holdfast.{path}"), name)
+        module = import_module(_new_path(self.__name__) or "")
+        if name == "__all__":
+            names = getattr(module, name, [one for one in vars(module) if not one.startswith("_")])
+            return [*names, *(old.removeprefix(prefix) for old in MOVED if old.startswith(prefix))]
+        return getattr(module, name)
+
+
+class OldPaths:
+    """An import hook for the old paths. It is the last one, so Python asks it only for modules that do not exist."""
+
+    @classmethod
+    def install(cls) -> None:
+        sys.meta_path.append(cls())  # type: ignore[arg-type]
+
+    def find_spec(self, path: str, *_: object) -> ModuleSpec | None:
+        new = _new_path(path)
+        if new is None:
+            return None
+        from importlib.util import find_spec
+
+        found = find_spec(new)
+        return found and ModuleSpec(path, self, is_package=found.submodule_search_locations is not None)  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return _OldModule(spec.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        import_module(_new_path(module.__name__) or "")
+
+
+def old_submodule(package: str, name: str) -> ModuleType:
+    """Import ``package.name`` if it is an old path, which programs may use without importing it.
+
+    Raises `AttributeError` otherwise, as the ``__getattr__`` of a package must.
+    """
+    if f"{package}.{name}".removeprefix("holdfast.") not in MOVED:
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+    return import_module(f"{package}.{name}")
