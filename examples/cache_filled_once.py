@@ -24,7 +24,7 @@ from pathlib import Path
 import harness
 
 import holdfast
-from holdfast.sync import Client
+from holdfast import Client
 
 
 def get(hf: Client, key: str, compute: Callable[[], bytes]) -> bytes:

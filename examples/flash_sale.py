@@ -26,7 +26,7 @@ from typing import Any
 import harness
 
 import holdfast
-from holdfast.sync import Client
+from holdfast import Client
 
 BUCKETS = 4
 

@@ -20,7 +20,7 @@ from pathlib import Path
 import harness
 
 import holdfast
-from holdfast.sync import Client, Election
+from holdfast import Client, Election
 
 
 def election(hf: Client, name: str) -> Election:

@@ -24,7 +24,7 @@ from threading import Event
 import harness
 
 import holdfast
-from holdfast.sync import Client, PartitionLease
+from holdfast import Client, PartitionLease
 
 AT_ONCE = 10  # records between two checkpoints
 

@@ -24,7 +24,7 @@ from typing import Any
 import harness
 
 import holdfast
-from holdfast.sync import Client
+from holdfast import Client
 
 
 class Limiter:

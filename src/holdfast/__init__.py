@@ -1,108 +1,152 @@
-"""holdfast provides distributed locks, stored values that only a lock's holder can write, and consistent hashing.
+"""Distributed locks, fenced values and consistent hashing.
 
     import holdfast
     hf = holdfast.connect("redis://localhost")
     with hf.lock("invoice:42") as lease:
         ...
 
-The package imports each of its public classes and functions on first use. This keeps ``import holdfast`` fast.
+`holdfast.aio` has the API for asyncio and trio. Each name is imported at its first use, so ``import holdfast`` is fast.
 """
 
 from __future__ import annotations
 
 import importlib
 
-from ._migration.old_paths import OldPaths as _OldPaths
-from ._migration.old_paths import old_submodule as _old_submodule
-
-# Type checkers treat this name as True. Importing it from `typing` would double this module's import time.
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from . import aio, testing
-    from .compat import ConsistentHash, DistributedLock
-    from .core.locks.waiting import Adaptive, Backoff, Poll, Queue, Spin
-    from .errors import (
-        AcquireTimeout,
-        HoldfastError,
-        LeaseLost,
-        Misuse,
-        OutcomeUnknown,
-        StaleToken,
-        Unavailable,
-        Unsupported,
-    )
-    from .model import Change
-    from .placement import Anchor, BoundedLoads, Choose, HashRing, Jump, Maglev, MultiProbe, Node, Rendezvous
-    from .store.client.admin import StoreAdmin
-    from .store.client.blocking import ShardedStore
-    from .store.data.map import Server
-    from .sync import Both, connect
-
-_EXPORTS_BY_MODULE = {
-    "sync": "Both connect",
-    "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Rendezvous",
-    "model": "Change",
-    "core.locks.waiting": "Queue Adaptive Spin Poll Backoff",
-    "compat": "ConsistentHash DistributedLock",
-    "store.client.admin": "StoreAdmin",
-    "store.client.blocking": "ShardedStore",
-    "store.data.map": "Server",
-    "errors": "AcquireTimeout HoldfastError LeaseLost Misuse OutcomeUnknown StaleToken Unavailable Unsupported",
-}
-_MODULE_OF = {name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names.split()}
+from ._migration import old_paths as _old_paths
 
 __version__ = "0.1.0.dev0"
-__all__ = [
-    "AcquireTimeout",
-    "Adaptive",
-    "Anchor",
-    "Backoff",
-    "Both",
-    "BoundedLoads",
-    "Change",
-    "Choose",
-    "ConsistentHash",
-    "DistributedLock",
-    "HashRing",
-    "HoldfastError",
-    "Jump",
-    "LeaseLost",
-    "Maglev",
-    "Misuse",
-    "MultiProbe",
-    "Node",
-    "OutcomeUnknown",
-    "Poll",
-    "Queue",
-    "Rendezvous",
-    "Server",
-    "ShardedStore",
-    "Spin",
-    "StaleToken",
-    "StoreAdmin",
-    "Unavailable",
-    "Unsupported",
-    "aio",
-    "connect",
-    "testing",
-]
+
+_PACKAGES = ("aio", "testing")
+_NAMES = {
+    "compat": "ConsistentHash DistributedLock",
+    "contract": "Capabilities",
+    "core.changes": "ChangeStep FailoverChange",
+    "core.election": "Candidate Leader Predecessor",
+    "core.groups.roster": "Member MemberEvent",
+    "core.hand_over": "HandOverRequest",
+    "core.locks.options": "LockOptions",
+    "core.locks.waiting": "Adaptive Backoff Poll Queue Spin Strategy",
+    "core.partitions.assignment": "Assignment",
+    "core.partitions.callbacks": "PartitionEvent",
+    "core.partitions.membership": "Participant",
+    "core.partitions.worker": "Preference Worker",
+    "errors": "AcquireTimeout HoldfastError LeaseLost Misuse OutcomeUnknown StaleToken Unavailable Unsupported",
+    "model": "CellSnapshot Change Claim Turnstile",
+    "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Placement Rendezvous",
+    "placement.plan": "KeyStep Plan RangeStep Step",
+    "store.client.admin": "PlannedChange StoreAdmin",
+    "store.client.blocking": "ShardedStore",
+    "store.client.bulk": "Restored StoredItem",
+    "store.client.operations": "Entry Version",
+    "store.data.map": "Server StoreMap",
+    "store.maintenance.map_cell": "ChangeProgress",
+    "store.maintenance.status": "NodeStatus StoreStatus",
+    "sync": """
+        Both Cell Client Election Group Health Leadership Lease Lock MemberLease OpenCell PartitionLease Partitions
+        RateLimit RWLock Share StickyLease connect whoami
+    """,
+}
+"""The public names, by their modules. Type checkers read them from the imports below."""
+
+_MODULE_OF = {name: module for module, names in _NAMES.items() for name in names.split()}
+
+TYPE_CHECKING = False  # Type checkers take it for True. Importing `typing` would double the time of this import.
+if TYPE_CHECKING:
+    from . import aio as aio
+    from . import testing as testing
+    from .compat import ConsistentHash as ConsistentHash
+    from .compat import DistributedLock as DistributedLock
+    from .contract import Capabilities as Capabilities
+    from .core.changes import ChangeStep as ChangeStep
+    from .core.changes import FailoverChange as FailoverChange
+    from .core.election import Candidate as Candidate
+    from .core.election import Leader as Leader
+    from .core.election import Predecessor as Predecessor
+    from .core.groups.roster import Member as Member
+    from .core.groups.roster import MemberEvent as MemberEvent
+    from .core.hand_over import HandOverRequest as HandOverRequest
+    from .core.locks.options import LockOptions as LockOptions
+    from .core.locks.waiting import Adaptive as Adaptive
+    from .core.locks.waiting import Backoff as Backoff
+    from .core.locks.waiting import Poll as Poll
+    from .core.locks.waiting import Queue as Queue
+    from .core.locks.waiting import Spin as Spin
+    from .core.locks.waiting import Strategy as Strategy
+    from .core.partitions.assignment import Assignment as Assignment
+    from .core.partitions.callbacks import PartitionEvent as PartitionEvent
+    from .core.partitions.membership import Participant as Participant
+    from .core.partitions.worker import Preference as Preference
+    from .core.partitions.worker import Worker as Worker
+    from .errors import AcquireTimeout as AcquireTimeout
+    from .errors import HoldfastError as HoldfastError
+    from .errors import LeaseLost as LeaseLost
+    from .errors import Misuse as Misuse
+    from .errors import OutcomeUnknown as OutcomeUnknown
+    from .errors import StaleToken as StaleToken
+    from .errors import Unavailable as Unavailable
+    from .errors import Unsupported as Unsupported
+    from .model import CellSnapshot as CellSnapshot
+    from .model import Change as Change
+    from .model import Claim as Claim
+    from .model import Turnstile as Turnstile
+    from .placement import Anchor as Anchor
+    from .placement import BoundedLoads as BoundedLoads
+    from .placement import Choose as Choose
+    from .placement import HashRing as HashRing
+    from .placement import Jump as Jump
+    from .placement import Maglev as Maglev
+    from .placement import MultiProbe as MultiProbe
+    from .placement import Node as Node
+    from .placement import Placement as Placement
+    from .placement import Rendezvous as Rendezvous
+    from .placement.plan import KeyStep as KeyStep
+    from .placement.plan import Plan as Plan
+    from .placement.plan import RangeStep as RangeStep
+    from .placement.plan import Step as Step
+    from .store.client.admin import PlannedChange as PlannedChange
+    from .store.client.admin import StoreAdmin as StoreAdmin
+    from .store.client.blocking import ShardedStore as ShardedStore
+    from .store.client.bulk import Restored as Restored
+    from .store.client.bulk import StoredItem as StoredItem
+    from .store.client.operations import Entry as Entry
+    from .store.client.operations import Version as Version
+    from .store.data.map import Server as Server
+    from .store.data.map import StoreMap as StoreMap
+    from .store.maintenance.map_cell import ChangeProgress as ChangeProgress
+    from .store.maintenance.status import NodeStatus as NodeStatus
+    from .store.maintenance.status import StoreStatus as StoreStatus
+    from .sync import Both as Both
+    from .sync import Cell as Cell
+    from .sync import Client as Client
+    from .sync import Election as Election
+    from .sync import Group as Group
+    from .sync import Health as Health
+    from .sync import Leadership as Leadership
+    from .sync import Lease as Lease
+    from .sync import Lock as Lock
+    from .sync import MemberLease as MemberLease
+    from .sync import OpenCell as OpenCell
+    from .sync import PartitionLease as PartitionLease
+    from .sync import Partitions as Partitions
+    from .sync import RateLimit as RateLimit
+    from .sync import RWLock as RWLock
+    from .sync import Share as Share
+    from .sync import StickyLease as StickyLease
+    from .sync import connect as connect
+    from .sync import whoami as whoami
+else:
+    __all__ = list(_MODULE_OF) + list(_PACKAGES)
+
+    def __getattr__(name):
+        if name in _PACKAGES:
+            return importlib.import_module(f".{name}", __name__)
+        if name not in _MODULE_OF:
+            return _old_paths.old_submodule(__name__, name)
+        value = globals()[name] = getattr(importlib.import_module(f".{_MODULE_OF[name]}", __name__), name)
+        return value
+
+    def __dir__():
+        return __all__
 
 
-def __getattr__(name: str) -> Any:
-    """Import the module of a public name when the name is first used."""
-    if name in ("aio", "testing"):
-        return importlib.import_module(f".{name}", __name__)
-    if name not in _MODULE_OF:
-        return _old_submodule(__name__, name)
-    value = getattr(importlib.import_module(f".{_MODULE_OF[name]}", __name__), name)
-    globals()[name] = value
-    return value
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)
-
-
-_OldPaths.install()
+_old_paths.OldPaths.install()

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import importlib
+import pkgutil
 import subprocess
 import sys
 
 import pytest
+
+from holdfast._migration.old_paths import MOVED
 
 NAMES = """
     holdfast.AcquireTimeout
@@ -38,22 +41,64 @@ NAMES = """
     holdfast.Unavailable
     holdfast.Unsupported
     holdfast.aio
+    holdfast.aio.Both
+    holdfast.aio.Cell
+    holdfast.aio.Client
+    holdfast.aio.Election
+    holdfast.aio.Group
+    holdfast.aio.Health
+    holdfast.aio.Leadership
+    holdfast.aio.Lease
+    holdfast.aio.Lock
+    holdfast.aio.OpenCell
+    holdfast.aio.PartitionLease
+    holdfast.aio.Partitions
+    holdfast.aio.RWLock
     holdfast.aio.ShardedStore
+    holdfast.aio.Share
+    holdfast.aio.StickyLease
+    holdfast.aio.connect
+    holdfast.aio.rate_limit.RateLimit
     holdfast.connect
     holdfast.contract.Capabilities
     holdfast.core.assignment.Assignment
+    holdfast.core.changes.FailoverChange
     holdfast.core.chronicle.Change
     holdfast.core.election.Candidate
     holdfast.core.election.Leader
+    holdfast.core.groups.roster.Member
+    holdfast.core.groups.roster.MemberEvent
+    holdfast.core.locks.options.LockOptions
     holdfast.core.membership.Participant
+    holdfast.core.partitions.assignment.Assignment
+    holdfast.core.partitions.membership.Participant
     holdfast.core.recipe.LockOptions
     holdfast.core.roster.Member
     holdfast.core.roster.MemberEvent
+    holdfast.doctor.machine.watch_pauses
+    holdfast.engines.document.Document
+    holdfast.engines.document.DocumentStore
+    holdfast.engines.document.Throttled
+    holdfast.engines.document.stores.dynamodb.DynamoStore
+    holdfast.engines.document.stores.kubernetes.KubernetesStore
+    holdfast.engines.document.stores.mongodb.MongoStore
+    holdfast.engines.document.stores.mysql
+    holdfast.engines.document.stores.s3.S3Store
     holdfast.engines.postgres.Postgres
     holdfast.engines.postgres.target.Postgres
+    holdfast.errors.StaleToken
+    holdfast.errors.Unsupported
     holdfast.fence
+    holdfast.fence.redis
+    holdfast.fence.row
+    holdfast.fence.sql
+    holdfast.fence.token_of
     holdfast.hooks
+    holdfast.hooks.ENDS
     holdfast.hooks.Event
+    holdfast.hooks.Hook
+    holdfast.hooks.KINDS
+    holdfast.hooks.NOT_HELD
     holdfast.hooks.log_events
     holdfast.hooks.opentelemetry
     holdfast.hooks.prometheus
@@ -61,6 +106,8 @@ NAMES = """
     holdfast.integrations.celery.current_lease
     holdfast.integrations.celery.locked
     holdfast.integrations.celery_beat.LeaderScheduler
+    holdfast.integrations.django.cache.ShardedCache
+    holdfast.integrations.django.lock_until_commit
     holdfast.integrations.sqlalchemy.Fenced
     holdfast.integrations.sqlalchemy.execute_fenced
     holdfast.integrations.starlette.client
@@ -69,8 +116,12 @@ NAMES = """
     holdfast.lab.checkers.check_file
     holdfast.lab.doctor.machine.watch_pauses
     holdfast.lab.history.Writer
+    holdfast.lab.report
+    holdfast.lab.servers
+    holdfast.lab.sim
     holdfast.model.CellSnapshot
     holdfast.placement
+    holdfast.placement.ALGORITHMS
     holdfast.placement.EnvoyRing
     holdfast.placement.Ketama
     holdfast.placement.Placement
@@ -84,8 +135,20 @@ NAMES = """
     holdfast.placement.make
     holdfast.placement.nodes_file.load
     holdfast.placement.plan
+    holdfast.placement.plan.KeyStep
     holdfast.placement.plan.Plan
+    holdfast.placement.plan.RangeStep
+    holdfast.placement.plan.Step
     holdfast.store.admin.StoreAdmin
+    holdfast.store.client.admin.NodeStatus
+    holdfast.store.client.admin.PlannedChange
+    holdfast.store.client.admin.StoreAdmin
+    holdfast.store.client.admin.StoreStatus
+    holdfast.store.client.bulk.Restored
+    holdfast.store.client.bulk.StoredItem
+    holdfast.store.client.operations.Entry
+    holdfast.store.client.operations.Version
+    holdfast.store.data.map.StoreMap
     holdfast.store.map.StoreMap
     holdfast.store.operations.Entry
     holdfast.sync.Cell
@@ -102,19 +165,33 @@ NAMES = """
     holdfast.sync.RWLock
     holdfast.sync.Share
     holdfast.sync.StickyLease
+    holdfast.sync.rate_limit.RateLimit
+    holdfast.sync.whoami
     holdfast.testing
+    holdfast.testing.aio_client
+    holdfast.testing.client
+    holdfast.testing.contract
+    holdfast.testing.engine.ScriptedEngine
     holdfast.testing.threads.Clock
     holdfast.testing.threads.FakeClient
 """
 
 RETURNED = """
+    holdfast.cli.main
+    holdfast.fence.Tokened
     holdfast.lab.doctor.Report
+    holdfast.lab.doctor.machine.Machine
+    holdfast.lab.doctor.machine.Ntp
     holdfast.lab.doctor.machine.Pauses
+    holdfast.lab.doctor.machine.judge
+    holdfast.lab.doctor.machine.ntp_state
+    holdfast.lab.doctor.machine.suspended_s
+    holdfast.lab.doctor.machine.throttling
     holdfast.store.admin.NodeStatus
     holdfast.store.admin.Planned
     holdfast.store.admin.Status
 """
-"""The types that functions of these modules return. Programs import them for annotations."""
+"""What programs import beside those: types for annotations, neighbouring functions, and the installed command."""
 
 
 @pytest.mark.parametrize("name", NAMES.split() + RETURNED.split())
@@ -132,3 +209,29 @@ def test_a_moved_name_can_be_reached_without_importing_its_old_module() -> None:
     program += ["assert not hasattr(holdfast.core, 'misspelled')"]
     ran = subprocess.run([sys.executable, "-c", "\n".join(program)], capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")
+
+
+def test_an_old_path_shows_the_same_objects_and_loads_nothing_twice() -> None:
+    program = """
+import sys, holdfast.lab.doctor.machine as old, holdfast.doctor.machine as new
+from holdfast.core.chronicle import *
+from holdfast.cli import main
+from holdfast._commands.cli import main as new_main
+assert old.Machine is new.Machine and old.Ntp is new.NtpState and main is new_main
+assert Change is FailoverChange and Step is ChangeStep
+files = [module.__file__ for name, module in sys.modules.items() if "holdfast" in name and hasattr(module, "__file__")]
+assert len(files) == len(set(files))
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("path", ["holdfast.misspelled", "holdfast.cli.misspelled", "holdfast.core.roster.misspelled"])
+def test_a_path_that_never_existed_is_not_found(path: str) -> None:
+    with pytest.raises(ModuleNotFoundError, match=path):
+        importlib.import_module(path)
+
+
+@pytest.mark.parametrize("new", MOVED.values())
+def test_each_new_place_exists(new: str) -> None:
+    assert pkgutil.resolve_name(f"holdfast.{new}")

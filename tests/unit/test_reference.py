@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import re
+from ast import ImportFrom
 from pathlib import Path
 
 import pytest
@@ -11,8 +13,10 @@ import pytest
 import holdfast
 from holdfast import aio, hooks, placement, sync, testing
 from holdfast._commands.cli.main import VERBS
-from tools.reference import api, pages
+from tools.reference import api, pages, source
 from tools.reference.__main__ import main
+
+RELEASES = "docs/project/releases.md"
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +27,7 @@ def text() -> str:
 def test_every_exported_name_and_every_verb_has_a_section(text: str) -> None:
     public = {
         f"{module.__name__}.{name}"
-        for module in (holdfast, aio, sync, hooks, placement, testing)
+        for module in (holdfast, aio, hooks, placement, testing)
         for name in module.__all__
         if module in (holdfast, aio) or name not in holdfast.__all__
     } - {"holdfast.aio", "holdfast.testing"}
@@ -31,12 +35,39 @@ def test_every_exported_name_and_every_verb_has_a_section(text: str) -> None:
     assert {name for name in public if f"## `{name}`\n" not in text} == set()
 
 
-@pytest.mark.parametrize("path", ["holdfast.sync.Client", "holdfast.sync.Lease", "holdfast.ShardedStore"])
+def test_both_apis_export_the_same_names() -> None:
+    assert set(aio.__all__) - {"ShardedStore"} == set(sync.__all__) - {"whoami"}
+    assert set(sync.__all__) <= set(holdfast.__all__)
+
+
+def test_type_checkers_see_the_names_that_programs_get() -> None:
+    imports = [node for node in source.statements(source.module("holdfast").tree.body) if isinstance(node, ImportFrom)]
+    assert {name.name for node in imports for name in node.names if name.asname == name.name} == set(holdfast.__all__)
+    assert all(getattr(holdfast, name) for name in holdfast.__all__)
+
+
+def test_the_reference_prints_only_public_paths() -> None:
+    public = re.findall(r"`(holdfast[\w.]*)`", (Path(pages.__file__).parents[2] / RELEASES).read_text())
+    printed = (path for page in pages.SECTIONS.values() for lines in page.values() for path in pages.paths(lines))
+    packages = {re.sub(r"(integrations|stores)\..*", r"\1", path.rpartition(".")[0]) for path in printed}
+    assert packages <= set(public)
+
+
+def test_a_returned_type_without_a_section_fails_the_check(monkeypatch, tmp_path: Path) -> None:
+    assert pages.without_section() == []
+    monkeypatch.setitem(pages.SECTIONS["locks.md"], "Groups", [])
+    assert "holdfast.sync: Group" in pages.without_section()
+    assert main(tmp_path, check=False) == 1
+
+
+@pytest.mark.parametrize("path", ["holdfast.Client", "holdfast.Lease", "holdfast.ShardedStore"])
 def test_a_class_has_the_methods_that_python_finds_also_inherited_ones(path: str) -> None:
     module, _, name = path.rpartition(".")
     kind = getattr(importlib.import_module(module), name)
     found = inspect.getmembers(kind, lambda member: inspect.isfunction(member) or isinstance(member, property))
-    assert {name for name, _ in found if name[0] != "_"} <= set(api.public_members(pages.definition(path)))
+    assert {name for name, _ in found if name[0] != "_"} - {"session"} <= set(
+        api.public_members(pages.definition(path))
+    )
 
 
 def test_a_signature_is_that_of_the_source() -> None:

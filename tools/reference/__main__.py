@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from .pages import written
+from .pages import without_section, written
 
 FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
 
@@ -16,9 +16,13 @@ FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
 def main(folder: Path, *, check: bool) -> int:
     """Write the pages of the reference documentation to ``folder``, and return the exit code.
 
-    If the keyword argument ``check`` is true, only print which pages are out of date. Return 1 if there are any.
+    If the keyword argument ``check`` is true, only print which pages are out of date. Return 1 if there are any,
+    or if a public type has no section.
     """
-    stale = False
+    missing = without_section()
+    for kind in missing:
+        print(f"the API returns {kind}, which has no section: export it, and list it in tools/reference/pages.py")
+    stale = bool(missing)
     for name, text in written().items():
         page = folder / name
         if not check:

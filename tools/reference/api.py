@@ -12,6 +12,9 @@ from .source import Definition, Function, Module
 SPECIAL = ("__call__", "__getitem__", "__contains__", "__len__", "__iter__")
 """The special methods that are listed beside the public ones."""
 
+INTERNAL = re.compile(r"\bSession\b|^stored_preference")
+"""Matches the signatures of members that only other parts of holdfast use."""
+
 INDENTED = re.compile(r"(?<=\n\n)(?: {4}.*(?:\n+|$))+")
 
 
@@ -80,7 +83,7 @@ def public_members(kind: Definition, without: Collection[Definition] = ()) -> di
         for name, member in one.members().items() if one not in without else ():
             is_variable = isinstance(member.node, ast.Assign) and not member.doc
             public = (name in SPECIAL or not name.startswith("_")) and not is_variable
-            if public and (name not in found or not found[name].doc):
+            if public and not INTERNAL.search(signature(member)) and (name not in found or not found[name].doc):
                 found[name] = member
     return found
 

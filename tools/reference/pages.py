@@ -1,7 +1,7 @@
 """Lists which classes and functions go on each page of the reference documentation, and assembles the pages.
 
-Each entry has a module, a colon, and names in that module. For example, ``"sync: Lock* Lease*"`` stands for
-``holdfast.sync.Lock`` and ``holdfast.sync.Lease``. With nothing before the colon, the module is ``holdfast`` itself.
+Each entry has a module, a colon, and names in that module. For example, ``"fence: row sql"`` stands for
+``holdfast.fence.row`` and ``holdfast.fence.sql``. With nothing before the colon, the module is ``holdfast`` itself.
 
 A ``*`` marks a class that users get from a call and never construct themselves. Its constructor is not documented.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from . import api, command
+from .received import received
 from .source import Definition, find
 
 TITLES = {
@@ -23,59 +24,52 @@ TITLES = {
 
 SECTIONS = {
     "locks.md": {
-        "Clients": [": connect", "sync: Client* whoami", "contract: Capabilities*"],
+        "Clients": [": connect", ": Client* whoami Capabilities*"],
         "Locks": [
-            "sync: Lock* RWLock* Lease* StickyLease*",
-            "core.locks.options: LockOptions*",
-            "sync.rate_limit: RateLimit*",
-            ": Queue Adaptive Backoff Poll Spin Both DistributedLock",
+            ": Lock* RWLock* Lease* StickyLease* LockOptions* RateLimit*",
+            ": Strategy* Queue Adaptive Backoff Poll Spin Both DistributedLock",
         ],
         "Cells and fencing": [
-            "sync: Cell* OpenCell*",
+            ": Cell* OpenCell*",
             ": Change",
-            "model: CellSnapshot*",
+            ": CellSnapshot*",
             "fence: row sql redis token_of",
         ],
         "Elections": [
-            "sync: Election* Leadership*",
-            "core.election: Leader* Candidate*",
-            "core.changes: FailoverChange*",
+            ": Election* Leadership*",
+            ": Leader* Candidate* Predecessor* HandOverRequest* FailoverChange* ChangeStep*",
         ],
-        "Groups": ["sync: Group* MemberLease* Health*", "core.groups.roster: Member* MemberEvent*"],
+        "Groups": [": Group* MemberLease* Health*", ": Member* MemberEvent*"],
         "Partitions": [
-            "sync: Partitions* Share* PartitionLease*",
-            "core.partitions.membership: Participant*",
-            "core.partitions.assignment: Assignment*",
+            ": Partitions* Share* PartitionLease* PartitionEvent* Participant*",
+            ": Assignment* Worker* Preference*",
         ],
         "Errors": [": HoldfastError AcquireTimeout LeaseLost StaleToken Unavailable OutcomeUnknown Unsupported Misuse"],
         "asyncio and trio": [
             "aio: connect Client Lock RWLock Lease StickyLease Both Cell OpenCell Election Leadership",
-            "aio: Group MemberLease Health Partitions Share PartitionLease",
-            "aio.rate_limit: RateLimit",
+            "aio: Group MemberLease Health Partitions Share PartitionLease RateLimit",
         ],
     },
     "placement.md": {
         "Algorithms": [
-            "placement: Placement*",
+            ": Placement*",
             ": Node HashRing Rendezvous Jump Maglev MultiProbe Anchor Choose BoundedLoads ConsistentHash",
         ],
         "Compatible with other programs": [
             "placement: ketama_libmemcached ketama_twemproxy envoy_ring_hash envoy_maglev Ketama EnvoyRing"
         ],
         "Functions": ["placement: ALGORITHMS make from_dict hash_key kernel", "placement.nodes_file: load"],
-        "Plans": ["placement.plan: Plan* Step* RangeStep* KeyStep*"],
+        "Plans": [": Plan* Step* RangeStep* KeyStep*"],
     },
     "store.md": {
         "Data": [
             ": ShardedStore Server",
             "aio: ShardedStore",
-            "store.client.operations: Entry* Version*",
-            "store.client.bulk: StoredItem Restored*",
+            ": Entry* Version* StoredItem Restored*",
         ],
         "Administration": [
             ": StoreAdmin",
-            "store.client.admin: PlannedChange* StoreStatus* NodeStatus*",
-            "store.data.map: StoreMap*",
+            ": PlannedChange* ChangeProgress* StoreStatus* NodeStatus* StoreMap*",
         ],
     },
     "integrations.md": {
@@ -88,25 +82,25 @@ SECTIONS = {
             "integrations.starlette: lifespan client exception_handlers",
             "integrations.sqlalchemy: Fenced execute_fenced",
         ],
-        "Hooks": ["hooks: log_events prometheus opentelemetry Hook Event* KINDS ENDS NOT_HELD"],
-        "Tests": [
-            "testing: client aio_client",
-            "testing.threads: FakeClient* Clock*",
-            "testing.engine: ScriptedEngine*",
-        ],
+        "Hooks": ["hooks: log_events prometheus opentelemetry Hook Event* KINDS ENDS NOT_HELD", ": Turnstile* Claim*"],
+        "Tests": ["testing: client aio_client FakeClient* AsyncFakeClient* Clock* AsyncClock* ScriptedEngine* Fault*"],
         "Engines": [
             "engines.postgres: Postgres",
             "engines.document.stores.mongodb: MongoStore",
             "engines.document.stores.dynamodb: DynamoStore",
             "engines.document.stores.s3: S3Store",
             "engines.document.stores.kubernetes: KubernetesStore",
-            "engines.document: DocumentStore Document Throttled",
+            "engines.document: DocumentStore Document Throttled DocumentWatch AdvisoryLocks ServerAccess",
         ],
     },
 }
 
 ONLY = {
     "Clock": ["now", "advance"],
+    "AsyncClock": ["now", "advance"],
+    "Claim": ["id", "weight", "ttl_s", "owner", "payload"],
+    "Turnstile": ["kind", "name", "capacity", "address"],
+    "Fault": [],
     "ScriptedEngine": ["unavailable", "available"],
     "StoreMap": ["name", "nodes", "replicas", "write", "read", "partitions", "epoch", "strict", "moving", "partition"],
     **{name: [] for name in ("LeaderScheduler", "Postgres", "MongoStore", "DynamoStore", "S3Store", "KubernetesStore")},
@@ -152,11 +146,23 @@ def describe(path: str, listed: list[Definition]) -> str:
     return api.describe(title, one, listed, constructor=path == title, only=ONLY.get(one.name))
 
 
+def without_section() -> list[str]:
+    """Return the classes that the documented API hands to its user, and that have no section."""
+    listed = definitions()
+    found = (kind for one in listed for kind in received(one, ONLY.get(one.name)))
+    return sorted({f"{kind.module.package}: {kind.name}" for kind in found if kind not in listed})
+
+
+def definitions() -> list[Definition]:
+    """Return everything that has a section."""
+    return [definition(path) for page in SECTIONS.values() for lines in page.values() for path in paths(lines)]
+
+
 def written() -> dict[str, str]:
     """Generate all pages of the reference documentation. Return a dict that maps each file
     name to its Markdown text.
     """
-    listed = [definition(path) for page in SECTIONS.values() for lines in page.values() for path in paths(lines)]
+    listed = definitions()
     bodies = {"command.md": list(command.sections())}
     for name, sections in SECTIONS.items():
         bodies[name] = []

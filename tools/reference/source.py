@@ -136,4 +136,5 @@ def find(path: str) -> Definition | None:
     """Return the definition that can be imported as ``path``, or None if it is not defined in holdfast."""
     parent, _, name = path.rpartition(".")
     home = module(parent)
-    return home.find(name) if home else None
+    is_module = home and name not in home.defined and module(path)
+    return home.find(name) if home and not is_module else None

@@ -81,7 +81,7 @@ class OldPaths:
 
     @classmethod
     def install(cls) -> None:
-        sys.meta_path.append(cls())  # type: ignore[arg-type]
+        sys.meta_path.append(cls())
 
     def find_spec(self, path: str, *_: object) -> ModuleSpec | None:
         new = _new_path(path)

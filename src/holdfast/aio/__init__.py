@@ -12,6 +12,7 @@ from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lock import Lock, RWLock
 from .partitions import PartitionLease, Partitions, Share
+from .rate_limit import RateLimit
 
 __all__ = [
     "Both",
@@ -28,6 +29,7 @@ __all__ = [
     "PartitionLease",
     "Partitions",
     "RWLock",
+    "RateLimit",
     "ShardedStore",
     "Share",
     "StickyLease",

@@ -11,6 +11,7 @@ from .lease import Lease, StickyLease
 from .lifetime import whoami
 from .lock import Lock, RWLock
 from .partitions import PartitionLease, Partitions, Share
+from .rate_limit import RateLimit
 
 __all__ = [
     "Both",
@@ -27,6 +28,7 @@ __all__ = [
     "PartitionLease",
     "Partitions",
     "RWLock",
+    "RateLimit",
     "Share",
     "StickyLease",
     "connect",

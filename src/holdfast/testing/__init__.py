@@ -8,15 +8,34 @@ With pytest, a test function takes them as the fixtures `hf` (blocking) and `ahf
 
 from __future__ import annotations
 
+from importlib import import_module
+
 TYPE_CHECKING = False  # type checkers treat this as True; it avoids the slow import of typing
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from ..hooks import Hook
-    from .tasks import AsyncFakeClient
-    from .threads import FakeClient
+    from .engine import Fault, ScriptedEngine
+    from .tasks import AsyncClock, AsyncFakeClient
+    from .threads import Clock, FakeClient
+else:
 
-__all__ = ["aio_client", "client"]
+    def __getattr__(name):
+        if name not in _MODULE_OF:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f".{_MODULE_OF[name]}", __name__), name)
+
+
+__all__ = ["AsyncClock", "AsyncFakeClient", "Clock", "FakeClient", "Fault", "ScriptedEngine", "aio_client", "client"]
+
+_MODULE_OF = {
+    "AsyncClock": "tasks",
+    "AsyncFakeClient": "tasks",
+    "Clock": "threads",
+    "FakeClient": "threads",
+    "Fault": "engine",
+    "ScriptedEngine": "engine",
+}
 
 
 def client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> FakeClient:

@@ -1,5 +1,6 @@
 """Locks on any store that can compare and swap. `DocumentStore` says what a store has to do."""
 
-from .store import Document as Document
-from .store import DocumentStore as DocumentStore
-from .store import Throttled as Throttled
+from ..common.facts import ServerAccess
+from .store import AdvisoryLocks, Document, DocumentStore, DocumentWatch, Throttled
+
+__all__ = ["AdvisoryLocks", "Document", "DocumentStore", "DocumentWatch", "ServerAccess", "Throttled"]
