@@ -113,7 +113,7 @@ soak: $(VENV)/.ready-test ## check for leaks over 30 minutes of held locks, name
 	@$(BIN)/python -m bench.soak $(if $(ENGINE),--engine '$(ENGINE)') $(SOAK_ARGS)
 
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser
-	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/live/test_console_browser.py
+	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
 
 evidence: $(VENV)/.ready-test ## add all simulator and storm results to docs/project/evidence (SEEDS=1-200 MINUTES=10)
 	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)'

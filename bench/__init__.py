@@ -15,11 +15,5 @@ keep growing in a long run.
 
 The modules ``overhead``, ``wakeup``, ``herd`` and ``hooks`` are separate benchmarks, each started by itself.
 
-The benchmarks start their own servers with `holdfast.lab.servers`. The tests folder is put on the import path here,
-because ``bench.herd`` uses helpers from it.
+The benchmarks start their own servers with `holdfast.lab.servers`.
 """
-
-import sys
-from pathlib import Path
-
-sys.path.append(str(Path(__file__).parents[1] / "tests"))

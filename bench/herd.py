@@ -15,7 +15,11 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 
-from herd import (
+from holdfast.lab.servers.etcd import EtcdServer
+from holdfast.lab.servers.postgres import PostgresServer
+from holdfast.lab.servers.redis import RedisServer
+from holdfast.lab.servers.zookeeper import ZooKeeperServer
+from tests.support.herd import (
     WITH_STATEMENTS,
     Costs,
     Read,
@@ -26,11 +30,6 @@ from herd import (
     sqlite_says,
     zookeeper_says,
 )
-
-from holdfast.lab.servers.etcd import EtcdServer
-from holdfast.lab.servers.postgres import PostgresServer
-from holdfast.lab.servers.redis import RedisServer
-from holdfast.lab.servers.zookeeper import ZooKeeperServer
 
 from .common import machine, serving
 

@@ -11,9 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from document_stores import *  # noqa: F403
 from hypothesis import settings
-from selection import ByServer, leave_out_repetitions
 
 from holdfast.aio import stranded
 from holdfast.lab.servers import NotInstalled
@@ -25,6 +23,9 @@ from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.redis_deployments import RedisCluster, SentinelDeployment
 from holdfast.lab.servers.zookeeper import ZooKeeperEnsemble, ZooKeeperServer
+from tests.support.client_fixtures import *  # noqa: F403
+from tests.support.document_stores import *  # noqa: F403
+from tests.support.selection import ByServer, leave_out_repetitions
 
 settings.register_profile("patient", deadline=None)  # that a machine is busy is no failure
 settings.load_profile("patient")

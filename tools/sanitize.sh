@@ -23,5 +23,5 @@ export PYTHONPATH="$folder" PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0:allo
 LD_PRELOAD="$(gcc -print-file-name=libasan.so) $(gcc -print-file-name=libubsan.so)"
 export LD_PRELOAD
 "$python" -c 'import sys, holdfast.placement._kernel as k; assert k.__file__.startswith(sys.argv[1])' "$folder"
-"$python" -m pytest -q -p no:cacheprovider --timeout 600 tests/unit/test_kernel*.py
+"$python" -m pytest -q -p no:cacheprovider --timeout 600 tests/placement/test_kernel*.py
 "$python" tools/fuzz_kernel.py "$seconds"

@@ -15,12 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from client_control import renew_now
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, aio, sync, testing
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
 from holdfast.testing.tasks import AsyncFakeClient
+from tests.support.client_control import renew_now
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 import pytest
-from apis import Api, go, held
 
 from holdfast import (
     AcquireTimeout,
@@ -35,6 +34,7 @@ from holdfast import (
 from holdfast.core.locks.options import LockOptions, LockSpec
 from holdfast.hooks import Event, log_events
 from holdfast.model import Turnstile
+from tests.support.apis import Api, go, held
 
 # -- the same names and signatures
 

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from apis import Api, go
 from django.utils.decorators import method_decorator
 
 from holdfast import Misuse
+from tests.support.apis import Api, go
 
 
 def passes_on(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -39,6 +39,8 @@ from holdfast.integrations import sqlalchemy as ours
 from holdfast.lab.servers.mysql import MySqlServer
 from holdfast.lab.servers.postgres import PostgresServer
 
+pytestmark = pytest.mark.live
+
 # -- SQL by hand
 
 

@@ -25,8 +25,9 @@ from holdfast.errors import Misuse
 from holdfast.placement import anchor, maglev, multiprobe, nodes_file, ring
 from holdfast.store.data import map as store_map
 from holdfast.store.data import validation
+from tests.support import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs" / "errors.md"
+PAGE = ROOT / "docs" / "errors.md"
 MEMORY = 768 << 20
 
 HUGE = "10**100_000"

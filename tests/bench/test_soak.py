@@ -7,13 +7,13 @@ import sys
 from pathlib import Path
 
 import pytest
-import soak_works
 
 from bench.soak import __main__ as command
 from bench.soak.limits import Figures, grown
 from bench.soak.measure import LEASE_S, soak
 from bench.soak.sites import serving
 from bench.soak.work import PARTS, Work
+from tests.support import soak_works
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="the soak reads /proc")]
 

@@ -12,7 +12,6 @@ from typing import Any, TypeVar
 
 import pytest
 import trio
-from engines import DOCUMENT_STORES, ENGINES, EXCLUSIVE, ON_SESSIONS
 
 import holdfast
 from holdfast._runtime.trio_tasks import TrioRuntime
@@ -21,6 +20,7 @@ from holdfast.engines import engine_for
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
 from holdfast.testing.contract.seats import Loop, Seat
+from tests.support.engines import DOCUMENT_STORES, ENGINES, EXCLUSIVE, ON_SESSIONS
 
 ON_TRIO = ("sqlite", "redis")
 """Where the suite runs on trio as well: its runtime does the same over every engine's blocking link."""

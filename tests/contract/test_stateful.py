@@ -7,7 +7,6 @@ import os
 from typing import Any
 
 import pytest
-from engines import ASKING, DOCUMENT_STORES, EXCLUSIVE, SHARED
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
@@ -19,6 +18,7 @@ from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
 from holdfast.model import Change, Fence, Turnstile
 from holdfast.testing.contract.seats import Seat
+from tests.support.engines import ASKING, DOCUMENT_STORES, EXCLUSIVE, SHARED
 
 from .conftest import STORES
 

@@ -6,7 +6,6 @@ import contextlib
 from collections.abc import Callable, Sequence
 
 import pytest
-from planted_engines import NoFenceOnOpen, NoOwnerCheck, NoTombstones, NoVersion, OffByOne, TokensRestart
 
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
@@ -15,6 +14,7 @@ from holdfast.testing.contract import cells as cell
 from holdfast.testing.contract import signals
 from holdfast.testing.contract import turnstiles as turnstile
 from holdfast.testing.contract.seats import Seat
+from tests.support.planted_engines import NoFenceOnOpen, NoOwnerCheck, NoTombstones, NoVersion, OffByOne, TokensRestart
 
 
 class TellsOnlyAdmitted(MemoryEngine):

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from scripted import LOCK, Runtime, request_lost, says
 
 import holdfast.testing
 from holdfast._runtime.threads import drive
@@ -19,6 +18,7 @@ from holdfast.engines.redis.signals import Deduplicator
 from holdfast.errors import AcquireTimeout, LeaseLost, Unavailable
 from holdfast.model import ADMITTED, CHECK, Claim, ClaimStatus, Signal, State
 from holdfast.sync import Lease
+from tests.support.scripted import LOCK, Runtime, request_lost, says
 
 
 @pytest.fixture

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from apis import Api, go, held
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, StaleToken, Unavailable, Unsupported, testing
 from holdfast.core.election import rules
 from holdfast.engines.memory import CAPABILITIES
 from holdfast.hooks import Event
 from holdfast.model import Claim, Fence, Turnstile
+from tests.support.apis import Api, go, held
 
 SEAT = Turnstile("election", "e", 1, announces=True)
 TTL_S = 15

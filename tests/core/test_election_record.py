@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from apis import Api, go, held
 
 from holdfast import Misuse, Unavailable
 from holdfast.core import changes as stored_changes
 from holdfast.core.leadership_record import LeadershipRecord
 from holdfast.model import Fence, Turnstile
+from tests.support.apis import Api, go, held
 
 SEAT = Turnstile("election", "e", 1, announces=True)
 TTL_S = 15

@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from apis import Api, go
 
 from holdfast import AcquireTimeout, Misuse
 from holdfast.core.hand_over_requests import is_named
 from holdfast.model import UNBOUNDED, Claim, Turnstile
+from tests.support.apis import Api, go
 
 SEAT = Turnstile("election", "e", 1, announces=True)
 

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 import trio
-from apis import Api, go, held
 
 from holdfast import LeaseLost, Misuse, aio, sync, testing
 from holdfast.engines.memory import MemoryEngine
+from tests.support.apis import Api, go, held
 
 
 def stands(hf: Any, address: str) -> int:

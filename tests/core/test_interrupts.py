@@ -13,12 +13,12 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from apis import go, held
-from interrupts import InterruptedAsyncClient, InterruptedClient, Plan
 
 import holdfast
 from holdfast.model import Claim, Turnstile
 from holdfast.testing.engine import ScriptedEngine
+from tests.support.apis import go, held
+from tests.support.interrupts import InterruptedAsyncClient, InterruptedClient, Plan
 
 pytestmark = pytest.mark.filterwarnings("ignore:a lease on:ResourceWarning")
 

@@ -17,7 +17,6 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from apis import Api, go, held
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, sync, testing
@@ -26,6 +25,7 @@ from holdfast.core.lease_holder import LeaseHolder
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
 from holdfast.sync import last_release
+from tests.support.apis import Api, go, held
 
 KINDS: dict[str, Callable[..., Any]] = {
     "lock": lambda hf, **options: hf.lock("x", **options),

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from apis import Api, go, held
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse
+from tests.support.apis import Api, go, held
 
 
 @pytest.fixture(params=["sync", "aio"])

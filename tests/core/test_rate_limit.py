@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from apis import Api, go
 
 from holdfast import AcquireTimeout, Misuse, Unavailable
 from holdfast.core.locks import lease
+from tests.support.apis import Api, go
 
 
 def test_all_processes_together_stay_within_the_limit(api: Api) -> None:

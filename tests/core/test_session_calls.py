@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from scripted import LOCK, START_S, Runtime, done, reply_lost, request_lost, unavailable
 
 from holdfast._runtime.threads import drive
 from holdfast.core.claim_state import ClaimState, trusted_s
@@ -16,6 +15,7 @@ from holdfast.core.locks.options import LockSpec
 from holdfast.core.renewal import releases
 from holdfast.errors import LeaseLost, Misuse, Unavailable
 from holdfast.model import Claim, State
+from tests.support.scripted import LOCK, START_S, Runtime, done, reply_lost, request_lost, unavailable
 
 
 @pytest.fixture

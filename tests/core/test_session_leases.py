@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from scripted import LOCK, START_S, Box, Runtime, reply_lost, request_lost, unavailable
 
 from holdfast import model
 from holdfast._runtime.threads import drive
@@ -22,6 +21,7 @@ from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import LeaseLost, Misuse, StaleToken
 from holdfast.model import Change, Claim, Turnstile
 from holdfast.sync import Lease
+from tests.support.scripted import LOCK, START_S, Box, Runtime, reply_lost, request_lost, unavailable
 
 TTL_S = 15.0
 TRUSTED_S = trusted_s(TTL_S)

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from scripted import LOCK, START_S, Runtime, done, reply_lost, request_lost, unavailable
 
 from holdfast._runtime.threads import drive
 from holdfast.contract import Deliver
@@ -16,6 +15,7 @@ from holdfast.core.locks.options import LockSpec
 from holdfast.core.locks.waiting import Queue
 from holdfast.errors import OutcomeUnknown, StaleToken, Unavailable
 from holdfast.model import Change, Claim, Fence
+from tests.support.scripted import LOCK, START_S, Runtime, done, reply_lost, request_lost, unavailable
 
 
 class Faulty(Runtime):

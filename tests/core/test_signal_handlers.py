@@ -8,11 +8,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from signal_handlers import HandlerAtLine, use_in_handlers
 
 import holdfast
 from holdfast import LeaseLost, Misuse
 from holdfast.hooks import Event
+from tests.support.signal_handlers import HandlerAtLine, use_in_handlers
 
 
 @pytest.mark.parametrize("every", [29, pytest.param(1, marks=pytest.mark.slow)])

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from apis import Api, go
 
 from holdfast import Misuse, Unavailable
+from tests.support.apis import Api, go
 
 LOOKS: dict[str, Callable[..., Any]] = {
     "leader": lambda hf, **timeout: hf.election("x").leader(**timeout),

@@ -23,7 +23,8 @@ from pathlib import Path
 import click
 import pytest
 import yaml
-from pages import PAGES, ROOT, Block, blocks, check_command, commands, runs_anywhere
+
+from tests.support.pages import PAGES, ROOT, Block, blocks, check_command, commands, runs_anywhere
 
 PATIENCE_S = 120.0
 OTHER_NAMES = {"bash": "sh", "console": "sh", "py": "python", "python3": "python", "shell": "sh", "yml": "yaml"}

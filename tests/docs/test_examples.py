@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+from tests.support import ROOT
+
+EXAMPLES = ROOT / "examples"
 FEW = ("--kills", "3")  # a machine that is slow, and starts processes slowly, has to come to an end, too
 
 pytestmark = [pytest.mark.live]

@@ -5,12 +5,11 @@ from __future__ import annotations
 import ast
 import functools
 import re
-from pathlib import Path
 
-import engines
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support import ROOT, engines
+
 PAGE = (ROOT / "docs" / "project" / "guarantees.md").read_text()
 GLANCE, *SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
 TABLES = GLANCE.split("\n### ")[1:]

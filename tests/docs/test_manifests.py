@@ -9,16 +9,17 @@ from typing import Any
 
 import pytest
 import yaml
-from commands import Commands
 
 from holdfast import Misuse
 from holdfast._commands.leadership import state_file
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.kubernetes import KubernetesServer
+from tests.support import ROOT
+from tests.support.commands import Commands
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="lead needs POSIX signals")]
 
-MANIFESTS = Path(__file__).parents[2] / "examples" / "kubernetes"
+MANIFESTS = ROOT / "examples" / "kubernetes"
 PROGRAM = "while [ ! -e ready ]; do sleep 0.02; done; echo READY=1 >&$HOLDFAST_READY_FD; while :; do sleep 0.1; done"
 
 

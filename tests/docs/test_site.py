@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support import ROOT
+
 BARE = ("-D", "html_theme=basic")
 """The other one takes a third of the time, and says nothing of the pages."""
 

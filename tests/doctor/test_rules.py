@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -20,6 +19,7 @@ from holdfast.engines.common.facts import (
     measure,
 )
 from holdfast.errors import HoldfastError, Misuse, Unavailable
+from tests.support import ROOT
 
 NO = "NOPERM this user may not"
 
@@ -382,7 +382,7 @@ def test_a_server_that_is_away_is_told_and_all_that_are_away_raise() -> None:
 # -- the page
 
 
-PAGE = (Path(__file__).parents[2] / "docs" / "doctor.md").read_text()
+PAGE = (ROOT / "docs" / "doctor.md").read_text()
 SECTIONS = {"redis": "Redis and Valkey", "quorum": "Quorum", "etcd": "etcd", "zookeeper": "ZooKeeper",
             "postgres": "PostgreSQL", "sqlite": "The embedded engine (SQLite)"}  # fmt: skip
 

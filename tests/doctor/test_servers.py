@@ -17,7 +17,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from commands import Commands, Ended
 from kazoo.exceptions import NoAuthError, NoNodeError
 
 import holdfast
@@ -33,6 +32,7 @@ from holdfast.lab.servers.postgres import PgBouncer, PostgresServer
 from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
+from tests.support.commands import Commands, Ended
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the servers here are a Unix's")]
 

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from observer import Observer
 
 import holdfast
 from holdfast.engines import engine_for
 from holdfast.lab.servers import eventually
 from holdfast.model import UNBOUNDED, Turnstile
+from tests.support.observer import Observer
 
 pytestmark = pytest.mark.live
 

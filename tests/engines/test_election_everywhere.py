@@ -7,14 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import blocking
 import pytest
-from client_control import renew_now
-from engines import ON_SESSIONS, SHARED
-from observer import Observer
-from peer import Peer
-from redis_live import LiveRedis
-from zookeeper_live import LONG
 
 import holdfast
 from holdfast import LeaseLost
@@ -22,6 +15,13 @@ from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
 from holdfast.sync import Client
+from tests.support import blocking
+from tests.support.client_control import renew_now
+from tests.support.engines import ON_SESSIONS, SHARED
+from tests.support.observer import Observer
+from tests.support.peer import Peer
+from tests.support.redis_live import LiveRedis
+from tests.support.zookeeper_live import LONG
 
 pytestmark = pytest.mark.live
 

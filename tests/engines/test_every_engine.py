@@ -14,8 +14,6 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
-from commands import Commands
-from engines import ON_SESSIONS, SHARED
 
 import holdfast
 from holdfast import AcquireTimeout, Adaptive, Backoff, Poll, Queue, Spin
@@ -23,6 +21,8 @@ from holdfast.doctor import examine
 from holdfast.engines import engine_for
 from holdfast.errors import StaleToken, Unavailable, Unsupported
 from holdfast.lab.servers import eventually
+from tests.support.commands import Commands
+from tests.support.engines import ON_SESSIONS, SHARED
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from peer import Peer
-from redis_live import LiveRedis
 
 import holdfast
 from holdfast import aio
 from holdfast.lab.servers import eventually
+from tests.support.peer import Peer
+from tests.support.redis_live import LiveRedis
 
 pytestmark = pytest.mark.live
 

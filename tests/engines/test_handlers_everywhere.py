@@ -8,11 +8,11 @@ import sys
 import threading
 
 import pytest
-from engines import SHARED
-from signal_handlers import use_in_handlers
 
 import holdfast
 from holdfast import Misuse
+from tests.support.engines import SHARED
+from tests.support.signal_handlers import use_in_handlers
 
 pytestmark = pytest.mark.live
 

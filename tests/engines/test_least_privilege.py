@@ -10,7 +10,6 @@ import psycopg
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
-from least_privilege import as_user, blocks, can_do_everything, make_redis_user, more_for, rights, run
 
 from holdfast import Misuse, connect
 from holdfast.lab.servers import NotInstalled
@@ -18,6 +17,7 @@ from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.zookeeper import classpath
+from tests.support.least_privilege import as_user, blocks, can_do_everything, make_redis_user, more_for, rights, run
 
 pytestmark = pytest.mark.live
 

@@ -14,9 +14,6 @@ from typing import Any, NamedTuple
 
 import psycopg
 import pytest
-from client_control import renew_now
-from herd import Costs, Read, etcd_says, herd, redis_says, sqlite_says
-from zookeeper_live import LONG
 
 import holdfast
 from holdfast import aio
@@ -33,6 +30,9 @@ from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
+from tests.support.client_control import renew_now
+from tests.support.herd import Costs, Read, etcd_says, herd, redis_says, sqlite_says
+from tests.support.zookeeper_live import LONG
 
 pytestmark = pytest.mark.live
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from engines import EXCLUSIVE, SHARED
 
 from holdfast.lab.servers import eventually
+from tests.support.engines import EXCLUSIVE, SHARED
 
 pytestmark = pytest.mark.live
 

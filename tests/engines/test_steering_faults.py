@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from peer import FIRST_RELEASE, Peer
 
 import holdfast
 from holdfast import AcquireTimeout
 from holdfast._runtime.threads import drive
 from holdfast.lab.servers import eventually
 from holdfast.model import UNBOUNDED, Turnstile
+from tests.support.peer import FIRST_RELEASE, Peer
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.skipif(os.name == "nt", reason="needs SIGSTOP")]
 

@@ -7,13 +7,13 @@ import threading
 from collections.abc import Callable, Iterator
 
 import pytest
-from engines import ON_SESSIONS, SHARED
-from observer import Observer
 
 from holdfast import connect as connected
 from holdfast.hooks import Event
 from holdfast.lab.servers import eventually
 from holdfast.sync import Client, Lock
+from tests.support.engines import ON_SESSIONS, SHARED
+from tests.support.observer import Observer
 
 pytestmark = pytest.mark.live
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import re
-from pathlib import Path
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict
@@ -14,8 +13,9 @@ from holdfast.engines import ETCD_SCHEMES, KNOWN_URLS, STORES, ZOOKEEPER_SCHEMES
 from holdfast.engines.postgres import target as postgres
 from holdfast.engines.redis import deployments
 from holdfast.errors import Misuse
+from tests.support import ROOT
 
-PAGE = (Path(__file__).parents[2] / "docs" / "connecting.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "connecting.md").read_text("utf-8")
 NO_EFFECT = {
     "health_check_interval", "legacy_responses", "max_connections", "protocol", "retry_on_error", "retry_on_timeout",
     "socket_read_size", "timeout",

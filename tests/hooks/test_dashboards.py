@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
-from lease_lives import Observed
 from prometheus_client.samples import Sample
 
 from holdfast import sync
 from holdfast.engines.memory import MemoryEngine
+from tests.support import ROOT
+from tests.support.lease_lives import Observed
 
-FILES = Path(__file__).parents[2] / "examples" / "observing"
+FILES = ROOT / "examples" / "observing"
 SELECTOR = re.compile(r"(holdfast_\w+)(?:\{(.*?)\})?")
 MATCHER = re.compile(r'(\w+)(=~|=)"([^"]*)"')
 

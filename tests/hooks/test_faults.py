@@ -7,18 +7,18 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from client_control import renew_now
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from prometheus_client import CollectorRegistry
-from redis_live import LiveRedis
 
 import holdfast
 from holdfast import LeaseLost, hooks
 from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
+from tests.support.client_control import renew_now
+from tests.support.redis_live import LiveRedis
 
 pytestmark = pytest.mark.live
 

@@ -11,11 +11,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from apis import Api, go, held
 from hypothesis import given
 from hypothesis import strategies as st
-from lease_lives import Observed, ended, lives, observed_run
-from scripted import LOCK, Runtime
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, Poll, Unavailable, aio, sync
 from holdfast._runtime.threads import drive
@@ -26,6 +23,9 @@ from holdfast.hooks import ENDS, KINDS, Event
 from holdfast.hooks.event import LeaseLife
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim
+from tests.support.apis import Api, go, held
+from tests.support.lease_lives import Observed, ended, lives, observed_run
+from tests.support.scripted import LOCK, Runtime
 
 CLAIM = Claim("c", 1, 15.0)
 

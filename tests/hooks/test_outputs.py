@@ -15,12 +15,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apis import Api, go, held
-from lease_lives import Observed, ended, observed_run
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 from opentelemetry.trace import StatusCode
 from prometheus_client import CollectorRegistry, Counter
-from scripted import LOCK, Runtime
 
 from holdfast import AcquireTimeout, Misuse, hooks, sync
 from holdfast._runtime.threads import drive
@@ -29,6 +26,10 @@ from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks import KINDS
 from holdfast.model import Claim
+from tests.support import ROOT
+from tests.support.apis import Api, go, held
+from tests.support.lease_lives import Observed, ended, observed_run
+from tests.support.scripted import LOCK, Runtime
 
 # -- Prometheus
 
@@ -266,7 +267,7 @@ def test_a_log_record_has_fields_that_formatters_for_structured_logs_can_write(
 
 
 def test_the_page_names_every_kind_of_event_and_every_metric() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "observing.md").read_text()
+    page = (ROOT / "docs" / "observing.md").read_text()
     observed = Observed()
     with sync.Client(MemoryEngine(), hooks=observed.hooks) as hf, hf.lock("x"):
         pass

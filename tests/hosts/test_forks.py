@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now
 
 import holdfast
 from holdfast import LeaseLost, sync
 from holdfast.lab.servers import eventually
+from tests.support.client_control import renew_now
 
 pytestmark = [
     pytest.mark.live,

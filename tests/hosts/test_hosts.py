@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hosts_live import Celery, Dramatiq, Host, Note, Rq, Script, Server, is_running
-from observer import Observer
 
 import holdfast
 from holdfast.lab.servers import eventually
+from tests.support import ROOT
+from tests.support.hosts_live import Celery, Dramatiq, Host, Note, Rq, Script, Server, is_running
+from tests.support.observer import Observer
 
 pytestmark = [
     pytest.mark.live,
@@ -219,7 +220,7 @@ OTHERS = {
 
 
 def test_the_page_has_a_row_for_each_host_and_limit_that_is_tested_and_no_other() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "hosts.md").read_text("utf-8")
+    page = (ROOT / "docs" / "hosts.md").read_text("utf-8")
     rows = re.findall(r"^\| (?!host |---)(.+?) \| (.+?) \|", page, re.MULTILINE)
     names = [re.sub(r"`-*|\[|\]\(.*?\)", "", f"{host}, {mode}") for host, mode in rows]
     assert sorted(names) == sorted([*HOSTS, *LIMITS, *OTHERS])

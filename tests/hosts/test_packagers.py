@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
+
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 
 PROGRAM = """
@@ -35,7 +37,7 @@ LARGE = (
 @pytest.mark.timeout(900)
 def test_a_build_of_pyinstaller_connects(redis_url: str, etcd_url: str, sqlite_url: str, tmp_path: Path) -> None:
     pytest.importorskip("PyInstaller")
-    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     (hooks,) = pkgutil.resolve_name(project["entry-points"]["pyinstaller40"]["hook-dirs"])()
     (tmp_path / "app.py").write_text(PROGRAM)
     options = [f"--additional-hooks-dir={hooks}", f"--paths={Path(hooks).parents[1]}"]

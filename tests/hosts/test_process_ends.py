@@ -10,7 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from observer import Observer
+
+from tests.support.observer import Observer
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the programs fork and use SIGTERM")]
 

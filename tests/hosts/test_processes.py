@@ -8,11 +8,11 @@ import sys
 from collections.abc import Callable, Iterator
 
 import pytest
-from observer import Observer
-from peer import Peer
 
 import holdfast
 from holdfast import LeaseLost, StaleToken
+from tests.support.observer import Observer
+from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from engines import SHARED
-from observer import Observer
-from serving import Served
 
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.engines import SHARED
+from tests.support.observer import Observer
+from tests.support.serving import Served
 
 pytestmark = [
     pytest.mark.live,

@@ -10,8 +10,6 @@ from typing import Any
 import pytest
 from celery import Celery
 from celery.exceptions import SoftTimeLimitExceeded
-from celery_live import Shop
-from observer import Observer
 
 import holdfast
 from holdfast import LeaseLost, Misuse
@@ -19,6 +17,8 @@ from holdfast.integrations.celery import current_lease, locked
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.sync.eviction import evict, find_claims
+from tests.support.celery_live import Shop
+from tests.support.observer import Observer
 
 pytestmark = [
     pytest.mark.live,

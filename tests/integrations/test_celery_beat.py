@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 from celery import Celery
-from celery_live import Shop
 
 import holdfast
 from holdfast import Unsupported
 from holdfast.integrations.celery_beat import LeaderScheduler
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.celery_live import Shop
 
 pytestmark = [pytest.mark.live]
 

@@ -13,14 +13,16 @@ from typing import Any
 import django
 import pytest
 from django.core.exceptions import ImproperlyConfigured
-from django_live import clients
-from observer import Observer
-from unit.pages import ROOT, blocks
 
 import holdfast
 from holdfast.integrations import django as ours
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
+from tests.support.django_live import clients
+from tests.support.observer import Observer
+from tests.support.pages import ROOT, blocks
+
+pytestmark = pytest.mark.live
 
 SETTINGS = """
 import os

@@ -19,7 +19,6 @@ from django.conf import settings
 from django.core.cache import CacheKeyWarning, InvalidCacheBackendError, caches
 from django.core.cache.backends.base import BaseCache
 from django.test import override_settings
-from django_live import clients
 
 import holdfast
 from holdfast.integrations import django as ours
@@ -28,6 +27,9 @@ from holdfast.integrations.django.async_cache import AsyncMethods
 from holdfast.integrations.django.cache import ShardedCache
 from holdfast.lab.servers import eventually
 from holdfast.store.protocol.register import RegisterProtocol
+from tests.support.django_live import clients
+
+pytestmark = pytest.mark.live
 
 BACKEND = "holdfast.integrations.django.cache.ShardedCache"
 STRICT = {"replicas": 3, "write": 2, "read": 2}

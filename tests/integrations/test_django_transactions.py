@@ -11,12 +11,14 @@ from django.db import connection, transaction
 from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
-from django_live import clients
-from unit.test_exceptions_from_outside import TimeLimit, slow_operand
 
 import holdfast
 from holdfast.integrations.django import lock_until_commit
 from holdfast.lab.servers import eventually
+from tests.core.test_statements import TimeLimit, slow_operand
+from tests.support.django_live import clients
+
+pytestmark = pytest.mark.live
 
 NAMES = ("invoice:1", "invoice:2")
 

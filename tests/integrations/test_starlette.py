@@ -21,13 +21,15 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.routing import Route
-from unit.pages import ROOT, blocks
 
 import holdfast
 from holdfast import aio
 from holdfast.errors import Misuse
 from holdfast.integrations.starlette import client, exception_handlers, lifespan
 from holdfast.lab.servers import eventually, free_port
+from tests.support.pages import ROOT, blocks
+
+pytestmark = pytest.mark.live
 
 HF = Annotated[aio.Client, Depends(client)]
 

@@ -1,4 +1,4 @@
-"""The programs in ``tests/typed`` use each integration as users do. A strict type checker finds no error in them."""
+"""The programs in ``typed`` use each integration as users do. A strict type checker finds no error in them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 import holdfast
 
-PROGRAMS = Path(__file__).parents[1] / "typed"
+PROGRAMS = Path(__file__).with_name("typed")
 
 STRICT = ("--config-file=", "--strict", "--python-version=3.11", "--follow-imports=silent")
 WITHOUT_STUBS = ("--ignore-missing-imports", "--allow-subclassing-any")

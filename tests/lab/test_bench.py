@@ -9,7 +9,6 @@ import os
 import re
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
@@ -26,6 +25,7 @@ from holdfast.lab.bench.waiting import STRATEGIES, WaitingRow, median
 from holdfast.lab.bench.worker import HANDOVERS
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
+from tests.support import ROOT
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -230,6 +230,6 @@ def commands(server: RedisServer) -> int:
 
 
 def test_the_page_about_waiting_shows_the_chart() -> None:
-    docs = Path(__file__).parents[2] / "docs"
+    docs = ROOT / "docs"
     ElementTree.parse(docs / "measured/waiting.svg")
     assert "(waiting.svg)" in (docs / "measured/waiting.md").read_text()

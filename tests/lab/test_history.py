@@ -7,11 +7,11 @@ import os
 from pathlib import Path
 
 import pytest
-from histories import LOCK, story
 
 from holdfast.lab import history
 from holdfast.lab.checkers import __main__, check_file
 from holdfast.lab.history import CorruptHistory, Writer
+from tests.support.histories import LOCK, story
 
 
 def test_many_processes_write_and_one_reads_it_all_by_time(tmp_path: Path) -> None:

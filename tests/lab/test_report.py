@@ -9,12 +9,12 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from histories import TurnstileRun, story
 
 from holdfast.lab import history, report
 from holdfast.lab.checkers import admission
 from holdfast.lab.report import __main__, pictures
 from holdfast.lab.report.figures import FaultSpan, HandOver, figures, moments
+from tests.support.histories import TurnstileRun, story
 
 KILLED = """
     1 a ask k 1

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from unit.pages import ROOT, blocks
 
 import holdfast
 from holdfast import placement
+from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.live
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import pickle
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-OLDER = Path(__file__).parents[1] / "releases" / "0bcefb6.zip"
+from tests.support import ROOT
+
+OLDER = ROOT / "tests" / "releases" / "0bcefb6.zip"
 
 IMPORTS = """
 import holdfast

@@ -15,12 +15,24 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kernels import PY, C, Third, both, each_kernel, lookup, many_keys, names_of, needs_c, outcome, ring_of
 
 from holdfast import placement
 from holdfast.errors import Misuse
 from holdfast.placement import _kernel
 from holdfast.placement.hashing import xxh64_python
+from tests.support.kernels import (
+    PY,
+    C,
+    Third,
+    both,
+    each_kernel,
+    lookup,
+    many_keys,
+    names_of,
+    needs_c,
+    outcome,
+    ring_of,
+)
 
 LAST = 2**64 - 1
 

@@ -8,7 +8,7 @@ import weakref
 from array import array
 from typing import Any
 
-from kernels import C, Third, each_kernel, lookup, many_keys, names_of, needs_c, outcome, ring_of
+from tests.support.kernels import C, Third, each_kernel, lookup, many_keys, names_of, needs_c, outcome, ring_of
 
 
 @needs_c

@@ -15,10 +15,10 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from kernels import both, each_kernel, lookup, names_of, needs_c, ring_of
 
 from holdfast.lab.servers import eventually
 from holdfast.placement import _kernel
+from tests.support.kernels import both, each_kernel, lookup, names_of, needs_c, ring_of
 
 
 @contextmanager

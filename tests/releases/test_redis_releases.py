@@ -8,14 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from observer import Observer
-from peer import FIRST_RELEASE, Peer
-from redis_live import LiveRedis
 
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.errors import AcquireTimeout, Misuse
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, State, Turnstile
+from tests.support.observer import Observer
+from tests.support.peer import FIRST_RELEASE, Peer
+from tests.support.redis_live import LiveRedis
 
 pytestmark = pytest.mark.live
 

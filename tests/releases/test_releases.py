@@ -5,15 +5,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
-from observer import Observer
-from peer import OLDER, OLDER_RELEASE, Peer
 
 import holdfast
 from holdfast.errors import AcquireTimeout, Misuse, StaleToken
 from holdfast.lab.servers import eventually
+from tests.support.observer import Observer
+from tests.support.peer import OLDER, OLDER_RELEASE, Peer
 
 pytestmark = [pytest.mark.live]
 
@@ -124,7 +123,6 @@ import runpy, sys
 from holdfast import contract
 contract.LAYOUT = {layout}
 sys.argv = sys.argv[2:]
-sys.path.insert(0, {folder!r})
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
 """Runs a peer as a release does that stores another layout."""
@@ -137,7 +135,7 @@ def test_what_another_layout_says_is_refused_in_words_and_left_alone(
     url = request.getfixturevalue(f"{engine}_url")
     if engine == "postgres":
         url += "?schema=newer"  # whose layout stays
-    code = AS_OF.format(layout=2, folder=str(Path(__file__).parent))
+    code = AS_OF.format(layout=2)
     newer = Peer("sync", url, launcher=[sys.executable, "-c", code])
     try:
         newer.do("acquire", "x")

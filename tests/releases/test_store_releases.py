@@ -16,10 +16,11 @@ import holdfast
 from holdfast import StoreAdmin
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
+from tests.support import ROOT
 
 pytestmark = pytest.mark.live
 
-OLDER = Path(__file__).parents[1] / "releases" / "0bcefb6.zip"
+OLDER = ROOT / "tests" / "releases" / "0bcefb6.zip"
 KEYS = [f"key-{number}" for number in range(100)]
 NAME = "upgraded"
 

@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from peer import Peer
 
 import holdfast
 from holdfast import LeaseLost, StaleToken, aio
 from holdfast._renewer_process.process import IN_S, STARTS
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.peer import Peer
 
 pytestmark = [
     pytest.mark.live,

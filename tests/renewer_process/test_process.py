@@ -13,7 +13,6 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from scripted import Runtime
 
 import holdfast
 from holdfast import Misuse, Unsupported, aio
@@ -29,6 +28,7 @@ from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually
 from holdfast.model import MAX_NAME_BYTES, NEVER_S, Claim, State, Turnstile
 from holdfast.sync import Lease
+from tests.support.scripted import Runtime
 
 TTL_S = 10.0
 HANG_S = 30.0

@@ -15,12 +15,12 @@ from unittest import mock
 import anyio
 import pytest
 import trio
-from engines import SHARED
-from observer import Observer
 
 import holdfast
 from holdfast import LeaseLost, Misuse, aio
 from holdfast.lab.servers import eventually
+from tests.support.engines import SHARED
+from tests.support.observer import Observer
 
 pytestmark = pytest.mark.live
 

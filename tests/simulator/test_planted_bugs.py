@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
-from planted_engines import NoFenceOnOpen, NoOwnerCheck, NoTombstones, NoVersion, OffByOne, TokensRestart
 
 from holdfast.core import session
 from holdfast.core.claim_state import ClaimState, trusted_s
@@ -27,6 +26,7 @@ from simulator.protocols import plan_of
 from simulator.shrink import shrink
 from simulator.simulation import Outcome, run
 from simulator.story import story
+from tests.support.planted_engines import NoFenceOnOpen, NoOwnerCheck, NoTombstones, NoVersion, OffByOne, TokensRestart
 
 SEEDS = 1500
 """Most bugs fail one of the first dozens. For one that fails few of them, the search begins just before the first."""

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import Commands
 
 import holdfast
 from holdfast import StoreAdmin
@@ -19,6 +18,7 @@ from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.data.map import StoreMap
+from tests.support.commands import Commands
 
 pytestmark = pytest.mark.live
 

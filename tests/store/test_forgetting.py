@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from store_live import open_store
 
 import holdfast
 from holdfast import StoreAdmin
@@ -18,6 +17,7 @@ from holdfast.errors import Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.data.map import StoreMap
+from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
 
@@ -61,7 +61,7 @@ class Known:
 
 @pytest.fixture(params=["list", "cell"])
 def store(
-    request: pytest.FixtureRequest, api: str, connect: Callable[..., Any], nodes: QuorumServers, tmp_path: Path
+    request: pytest.FixtureRequest, api_name: str, connect: Callable[..., Any], nodes: QuorumServers, tmp_path: Path
 ) -> Iterator[Known]:
     """Its list stands in code, or its map in a cell."""
     engine = f"sqlite:///{tmp_path}/cells.db"
@@ -69,10 +69,10 @@ def store(
     name, urls = f"forgets-{next(_names)}", {f"n{number}": server.url for number, server in enumerate(nodes.servers)}
     if request.param == "list":
         admin = StoreAdmin(None, name, map=StoreMap.static(urls, name=name))
-        known = Known(admin, lambda **options: open_store(api, urls, name=name, **options))
+        known = Known(admin, lambda **options: open_store(api_name, urls, name=name, **options))
     else:
         admin = StoreAdmin.create(client, name, urls)
-        known = Known(admin, lambda **options: open_store(api, connect(engine), name=name, **options))
+        known = Known(admin, lambda **options: open_store(api_name, connect(engine), name=name, **options))
     with client:
         yield known
         known.close()

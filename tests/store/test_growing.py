@@ -10,6 +10,8 @@ import holdfast
 from holdfast import StoreAdmin
 from holdfast.errors import Misuse
 
+pytestmark = pytest.mark.live
+
 VALUES = {f"k{number}": b"%d" % number for number in range(50)}
 
 

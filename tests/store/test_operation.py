@@ -8,8 +8,6 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from commands import Commands
-from store_live import open_store
 
 import holdfast
 from holdfast import StoreAdmin
@@ -18,6 +16,8 @@ from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.data.map import StoreMap
+from tests.support.commands import Commands
+from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
 
@@ -73,7 +73,7 @@ def stop(server: RedisServer) -> None:
 
 
 def test_a_strict_store_notices_servers_that_evict_keys_and_a_policy_that_changes(
-    api: str, nodes: QuorumServers, name: str, client: holdfast.sync.Client
+    api_name: str, nodes: QuorumServers, name: str, client: holdfast.sync.Client
 ) -> None:
     evicting = nodes.servers[1]
     done(evicting, "CONFIG", "SET", "maxmemory", "1gb")
@@ -81,12 +81,12 @@ def test_a_strict_store_notices_servers_that_evict_keys_and_a_policy_that_change
     admin = StoreAdmin(None, name, map=StoreMap.static(urls(nodes), name=name))
     try:
         with pytest.raises(Misuse, match=r"node n1 .*volatile-lru.*set maxmemory-policy noeviction"):
-            open_store(api, urls(nodes), name=name).get("k")
+            open_store(api_name, urls(nodes), name=name).get("k")
         with pytest.raises(Misuse, match=r"node n1 .*set maxmemory-policy noeviction"):
             StoreAdmin.create(client, f"{name}-cell", urls(nodes))
         done(evicting, "CONFIG", "SET", "maxmemory-policy", "noeviction")
         assert len(StoreAdmin.create(client, f"{name}-cell", urls(nodes)).map.nodes) == 3
-        store = open_store(api, urls(nodes), name=name, within_s=20.0)
+        store = open_store(api_name, urls(nodes), name=name, within_s=20.0)
         try:
             store.set("k", b"x")
             assert admin.status().well
@@ -131,7 +131,7 @@ def test_servers_join_a_store_whose_nodes_are_full(name: str, client: holdfast.s
 
 
 def test_servers_get_another_password_and_clients_follow(
-    api: str,
+    api_name: str,
     nodes: QuorumServers,
     name: str,
     client: holdfast.sync.Client,
@@ -139,7 +139,7 @@ def test_servers_get_another_password_and_clients_follow(
     tmp_path: Path,
 ) -> None:
     admin = StoreAdmin.create(client, name, urls(nodes), partitions=16)
-    store = open_store(api, connect(f"sqlite:///{tmp_path}/cell.db"), name=name, within_s=20.0)
+    store = open_store(api_name, connect(f"sqlite:///{tmp_path}/cell.db"), name=name, within_s=20.0)
     changed: list[RedisServer] = []
     try:
         store.set_many(KEPT)

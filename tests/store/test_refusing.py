@@ -11,7 +11,6 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from store_live import open_store
 
 from holdfast import StoreAdmin
 from holdfast.engines.sqlite import key_values
@@ -23,6 +22,7 @@ from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.record import RecordKey, stored_key, unpack
 from holdfast.store.node.packing import key_prefix
+from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
 
@@ -121,19 +121,19 @@ WAYS = [
 
 
 @pytest.mark.parametrize(
-    ("api", "refuse"),
+    ("api_name", "refuse"),
     [
         pytest.param(("sync", "aio")[at % 2], way, marks=() if way is _out_of_memory else pytest.mark.slow)
         for at, way in enumerate(WAYS)
     ],
 )
 def test_a_cache_gives_no_old_values_of_a_node_that_refuses_writes_and_fills_it_up_again(
-    api: str, refuse: Refuse, nodes: QuorumServers
+    api_name: str, refuse: Refuse, nodes: QuorumServers
 ) -> None:
     """On two nodes, each of which has everything."""
     name, urls = f"refuses-{next(_names)}", [server.url for server in nodes.servers[:2]]
     admin = StoreAdmin(None, name, map=StoreMap.static(urls, name=name, replicas=2, write=1, read=1))
-    writer, reader = (open_store(api, urls, preset="cache", name=name, within_s=30.0) for _ in range(2))
+    writer, reader = (open_store(api_name, urls, preset="cache", name=name, within_s=30.0) for _ in range(2))
     refusing, other = nodes.servers[:2]
     try:
         writer.set_many(dict.fromkeys(KEYS, b"old"))
@@ -162,10 +162,10 @@ def test_a_cache_gives_no_old_values_of_a_node_that_refuses_writes_and_fills_it_
 
 @pytest.mark.parametrize("refuse", [_out_of_memory, _demoted])
 def test_a_strict_store_does_all_it_can_with_a_node_that_refuses_writes(
-    api: str, refuse: Refuse, nodes: QuorumServers
+    api_name: str, refuse: Refuse, nodes: QuorumServers
 ) -> None:
     name, urls = f"refuses-{next(_names)}", [server.url for server in nodes.servers]
-    store, hasty = (open_store(api, urls, name=name, within_s=within_s) for within_s in (20.0, 0.3))
+    store, hasty = (open_store(api_name, urls, name=name, within_s=within_s) for within_s in (20.0, 0.3))
     mends: list[Undo] = []
     try:
         store.set_many(dict.fromkeys(KEYS, b"old"))
@@ -194,11 +194,11 @@ def test_a_strict_store_does_all_it_can_with_a_node_that_refuses_writes(
 
 @pytest.mark.slow
 def test_a_file_that_cannot_be_written_to_gives_no_old_values_either(
-    api: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    api_name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_values, "BUSY_S", 0.01)
     files = [tmp_path / "a.db", tmp_path / "b.db"]
-    cache = open_store(api, [f"sqlite://{file}" for file in files], preset="cache", within_s=30.0)
+    cache = open_store(api_name, [f"sqlite://{file}" for file in files], preset="cache", within_s=30.0)
     try:
         cache.set_many(dict.fromkeys(KEYS, b"old"))
         with contextlib.closing(sqlite3.connect(files[0], isolation_level=None)) as another:
@@ -231,7 +231,7 @@ def _dead(proxy: TcpProxy, server: RedisServer) -> Undo:
 
 @pytest.mark.parametrize("lose", [_held_back, _dead])
 def test_one_deletion_that_did_not_arrive_is_made_up_for(
-    api: str, lose: Callable[[TcpProxy, RedisServer], Undo], tmp_path: Path
+    api_name: str, lose: Callable[[TcpProxy, RedisServer], Undo], tmp_path: Path
 ) -> None:
     """Nobody waits for the second node of a cache, and nothing else was written that could show what it missed."""
     with QuorumServers(tmp_path, *SYNCED, count=2) as servers, contextlib.ExitStack() as closing:
@@ -239,7 +239,7 @@ def test_one_deletion_that_did_not_arrive_is_made_up_for(
         for proxy in proxies:
             closing.callback(proxy.close)
         urls = {f"n{number}": proxy.url for number, proxy in enumerate(proxies)}
-        writer, reader = (open_store(api, urls, preset="cache", within_s=30.0) for _ in range(2))
+        writer, reader = (open_store(api_name, urls, preset="cache", within_s=30.0) for _ in range(2))
         closing.callback(writer.close)
         closing.callback(reader.close)
         first = writer.map().sets(writer.map().partition("doomed"))[0][0]

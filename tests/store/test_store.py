@@ -16,8 +16,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from least_privilege import as_user, make_redis_user
-from store_live import open_store
 
 import holdfast
 from holdfast import StoreAdmin, aio
@@ -25,6 +23,10 @@ from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, U
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
+from tests.support.least_privilege import as_user, make_redis_user
+from tests.support.store_live import open_store
+
+pytestmark = pytest.mark.live
 
 _names = count()
 
@@ -47,14 +49,14 @@ def nodes(five: QuorumServers) -> Iterator[QuorumServers]:
 
 
 @pytest.fixture
-def new_store(api: str, nodes: QuorumServers) -> Iterator[Callable[..., Any]]:
+def new_store(api_name: str, nodes: QuorumServers) -> Iterator[Callable[..., Any]]:
     """Stores of this test on the five, closed at the end."""
     made: list[Any] = []
     name = f"test-{next(_names)}"
 
     def new_store(*, of: Any = None, **options: Any) -> Any:
         urls = [server.url for server in nodes.servers] if of is None else of
-        made.append(open_store(api, urls, **{"name": name, "within_s": 30.0, **options}))
+        made.append(open_store(api_name, urls, **{"name": name, "within_s": 30.0, **options}))
         return made[-1]
 
     yield new_store
@@ -63,12 +65,12 @@ def new_store(api: str, nodes: QuorumServers) -> Iterator[Callable[..., Any]]:
 
 
 @pytest.fixture
-def new_lock(api: str, new_store: Callable[..., Any]) -> Iterator[Callable[[str, Any], Any]]:
+def new_lock(api_name: str, new_store: Callable[..., Any]) -> Iterator[Callable[[str, Any], Any]]:
     """A client for locks, to be used by a store."""
     made: list[Callable[[], Any]] = []
 
     def new_lock(url: str, store: Any) -> Any:
-        if api == "sync":
+        if api_name == "sync":
             client: Any = holdfast.connect(url)
             made.append(client.close)
         else:
@@ -414,7 +416,7 @@ def test_a_cache_says_that_it_can_neither_fence_nor_compare(new_store: Callable[
 
 @pytest.mark.parametrize("elsewhere", [False, True])
 def test_of_a_herd_that_wants_a_value_one_makes_it(
-    api: str, new_store: Callable[..., Any], new_lock: Callable[..., Any], elsewhere: bool, tmp_path: Path
+    api_name: str, new_store: Callable[..., Any], new_lock: Callable[..., Any], elsewhere: bool, tmp_path: Path
 ) -> None:
     store = new_store()
     made: list[int] = []
@@ -435,7 +437,7 @@ def test_of_a_herd_that_wants_a_value_one_makes_it(
     found: list[bytes] = []
 
     def want(store: Any, lock: Any) -> None:
-        found.append(store.get_or_fill("k", fill if api == "sync" else fill_async, ttl_s=60, lock=lock))
+        found.append(store.get_or_fill("k", fill if api_name == "sync" else fill_async, ttl_s=60, lock=lock))
 
     threads = [threading.Thread(target=want, args=one) for one in herd]
     for thread in threads:
@@ -446,7 +448,7 @@ def test_of_a_herd_that_wants_a_value_one_makes_it(
     assert len(made) == 1
 
 
-def test_who_fails_to_make_a_value_hinders_nobody(api: str, store: Any) -> None:
+def test_who_fails_to_make_a_value_hinders_nobody(api_name: str, store: Any) -> None:
     def fail() -> bytes:
         raise ZeroDivisionError
 
@@ -457,8 +459,8 @@ def test_who_fails_to_make_a_value_hinders_nobody(api: str, store: Any) -> None:
         return b"made"
 
     with pytest.raises(ZeroDivisionError):
-        store.get_or_fill("k", fail if api == "sync" else fail_async)
-    assert store.get_or_fill("k", (lambda: b"made") if api == "sync" else make_async) == b"made"
+        store.get_or_fill("k", fail if api_name == "sync" else fail_async)
+    assert store.get_or_fill("k", (lambda: b"made") if api_name == "sync" else make_async) == b"made"
     assert store.get("k") == b"made"
 
 
@@ -489,9 +491,9 @@ def _reads(server: Any) -> int:
 
 
 def test_a_client_of_either_api_learns_of_new_nodes_while_it_works(
-    api: str, connect: Callable[..., Any], new_store: Callable[..., Any], nodes: QuorumServers, tmp_path: Path
+    api_name: str, connect: Callable[..., Any], new_store: Callable[..., Any], nodes: QuorumServers, tmp_path: Path
 ) -> None:
-    url, name = f"sqlite:///{tmp_path}/cells.db", f"grows-{api}"
+    url, name = f"sqlite:///{tmp_path}/cells.db", f"grows-{api_name}"
     urls = {f"n{number}": server.url for number, server in enumerate(nodes.servers)}
     with holdfast.connect(url) as client:
         admin = StoreAdmin.create(client, name, dict(list(urls.items())[:4]))

@@ -1,4 +1,4 @@
-"""Fixtures for tests on real servers: Redis, a proxy that breaks connections, clients and other processes."""
+"""Fixtures with clients of both APIs, other processes, a Redis, and a proxy that breaks connections."""
 
 from __future__ import annotations
 
@@ -8,18 +8,19 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from observer import Observer
-    from peer import Peer
-    from redis_live import LiveRedis
+from tests.support.apis import Api
 
+if TYPE_CHECKING:
     from holdfast.lab.proxy import TcpProxy
+    from tests.support.observer import Observer
+    from tests.support.peer import Peer
+    from tests.support.redis_live import LiveRedis
 
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[LiveRedis]:
     pytest.importorskip("redis")
-    from redis_live import LiveRedis
+    from tests.support.redis_live import LiveRedis
 
     server = LiveRedis(tmp_path)
     yield server
@@ -37,19 +38,27 @@ def proxy(server: LiveRedis) -> Iterator[TcpProxy]:
 
 
 @pytest.fixture(params=("sync", "aio"))
-def api(request: pytest.FixtureRequest) -> str:
+def api(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Api:
+    """The blocking or the asyncio API, on the memory engine and in virtual time."""
+    monkeypatch.setattr("holdfast.testing.tasks.REAL_S", 0.0)  # these tests need no real time for other threads
+    return Api(request.param)
+
+
+@pytest.fixture(params=("sync", "aio"))
+def api_name(request: pytest.FixtureRequest) -> str:
+    """The API of `connect` and `start_peer`, on real servers."""
     return request.param
 
 
 @pytest.fixture
-def connect(api: str) -> Iterator[Callable[..., Any]]:
+def connect(api_name: str) -> Iterator[Callable[..., Any]]:
     """Clients of that API, closed at the end."""
-    import blocking
+    from tests.support import blocking
 
     clients: list[Any] = []
 
     def connect(url: str, **options: Any) -> Any:
-        clients.append(blocking.connect(api, url, **options))
+        clients.append(blocking.connect(api_name, url, **options))
         return clients[-1]
 
     yield connect
@@ -58,14 +67,14 @@ def connect(api: str) -> Iterator[Callable[..., Any]]:
 
 
 @pytest.fixture
-def start_peer(api: str) -> Iterator[Callable[..., Peer]]:
+def start_peer(api_name: str) -> Iterator[Callable[..., Peer]]:
     """Other processes of that API, killed at the end."""
-    from peer import Peer
+    from tests.support.peer import Peer
 
     peers: list[Peer] = []
 
     def start_peer(url: str, **options: Any) -> Peer:
-        peers.append(Peer(api, url, **options))
+        peers.append(Peer(api_name, url, **options))
         return peers[-1]
 
     yield start_peer
@@ -82,7 +91,7 @@ def peer(start_peer: Callable[..., Peer], server: LiveRedis) -> Callable[[], Pee
 @pytest.fixture
 def observer() -> Iterator[Callable[[str], Observer]]:
     """Those who look at an engine and take no part."""
-    from observer import Observer
+    from tests.support.observer import Observer
 
     observers: list[Observer] = []
 

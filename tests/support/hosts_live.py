@@ -21,8 +21,9 @@ from urllib.parse import urlencode
 import pytest
 
 from holdfast.lab.servers import eventually, free_port
+from tests.support import ROOT
 
-HOSTED = Path(__file__).with_name("hosted")
+HOSTED = ROOT / "tests" / "hosts" / "hosted"
 
 Note = dict[str, Any]
 

@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
-from apis import Api
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -16,6 +15,7 @@ from prometheus_client import CollectorRegistry
 
 from holdfast import hooks
 from holdfast.hooks import ENDS, KINDS, Event
+from tests.support.apis import Api
 
 LIFE = re.compile(
     r"((waiting|unsure) )*"

@@ -7,7 +7,6 @@ import re
 import subprocess
 import threading
 from collections.abc import Iterable
-from pathlib import Path
 
 import holdfast
 from holdfast._commands.status.overview import gather
@@ -18,8 +17,9 @@ from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Turnstile
 from holdfast.sync import Client
+from tests.support import ROOT
 
-PAGE = (Path(__file__).parents[2] / "docs/least-privilege.md").read_text("utf-8")
+PAGE = (ROOT / "docs/least-privilege.md").read_text("utf-8")
 TTL_S = 39.0
 """The longest that all engines take. A waiter whom no signal reaches would look after a third of it."""
 

@@ -14,8 +14,8 @@ from markdown_it import MarkdownIt
 from holdfast._commands.cli.main import holdfast
 from holdfast._commands.cli.parameters import UrlType
 from holdfast._commands.cli.store_options import NodeUrlType
+from tests.support import ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 
 NOT_RUN = re.compile(r"<!-- not run: \S.*-->\s*")

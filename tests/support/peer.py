@@ -19,12 +19,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from blocking import connect
+if __name__ == "__main__":
+    sys.path[0] = str(Path(__file__).parents[2])
 
 from holdfast import errors
 from holdfast.contract import Request
 from holdfast.engines import resolve
 from holdfast.model import Claim, Turnstile
+from tests.support.blocking import connect
 
 OLDER = Path(__file__).parents[1] / "releases" / "2dcd869.zip"
 """An older release. ``launcher=OLDER_RELEASE`` makes a peer of it."""

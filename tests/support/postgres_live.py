@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from observer import Observer
-
 from holdfast.lab.servers.postgres import PostgresServer
+from tests.support.observer import Observer
 
 
 class LivePostgres(PostgresServer, Observer):

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from client_control import renew_now
-from observer import Observer
 
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.client_control import renew_now
+from tests.support.observer import Observer
 
 
 class LiveRedis(RedisServer, Observer):

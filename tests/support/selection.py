@@ -11,8 +11,9 @@ from collections.abc import Iterable, Sequence
 from zlib import crc32
 
 import pytest
-from engines import DOCUMENT_STORES, ENGINES, SAME_ENGINE_ELSEWHERE
 from xdist.scheduler import LoadFileScheduling
+
+from tests.support.engines import DOCUMENT_STORES, ENGINES, SAME_ENGINE_ELSEWHERE
 
 APIS = ("sync", "aio")
 COSTLY = ("zookeeper", "etcd", "postgres", "pgbouncer", "quorum", "sentinel", "cluster", "mysql", "kubernetes")
@@ -33,7 +34,7 @@ def leave_out_repetitions(items: Iterable[pytest.Item]) -> None:
         if not isinstance(item, pytest.Function) or not hasattr(item, "callspec") or item.get_closest_marker("slow"):
             continue
         parts = item.callspec.id.split("-")
-        if item.path.parent.name == "live":
+        if item.get_closest_marker("live"):
             case = (part for part in parts if part not in APIS and part not in ENGINES)
             repetitions[item.nodeid.partition("[")[0], *case].append(item)
         elif item.path.parent.name == "contract" and _is_repeated(parts):

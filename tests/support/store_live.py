@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from blocking import Blocking, Loop
-
 import holdfast
 from holdfast import aio
+from tests.support.blocking import Blocking, Loop
 
 
 class Guest(Blocking):

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from store_access import MemoryAccess, Nodes, drive, serving
-
 from holdfast.store.client.operations import StoreOperations
 from holdfast.store.client.scan import KeyScan
 from holdfast.store.data.map import StoreMap
@@ -13,6 +11,7 @@ from holdfast.store.data.record import GRACE_MS
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.protocol.copies import CopyRules
 from holdfast.store.protocol.register import RegisterProtocol
+from tests.support.store_access import MemoryAccess, Nodes, drive, serving
 
 GRACE_S = GRACE_MS / 1000
 

@@ -6,10 +6,10 @@ import threading
 from typing import Any
 
 from kazoo.client import KazooClient
-from observer import Observer
 
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
+from tests.support.observer import Observer
 
 SHORT = "session_timeout_s=4"
 """Sessions of four seconds, for leases of 1.7: what expires is gone within five."""

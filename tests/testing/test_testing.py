@@ -20,8 +20,6 @@ from holdfast.hooks import Event
 from holdfast.testing.tasks import AsyncFakeClient
 from holdfast.testing.threads import FakeClient
 
-ROOT = Path(__file__).parents[2]
-
 
 @pytest.fixture
 def client() -> Iterator[FakeClient]:

@@ -16,10 +16,12 @@ from typing import Any, Self
 import pytest
 import redis.asyncio.connection
 import redis.connection
-from store_live import open_store
 
 from holdfast import Unavailable
 from holdfast.lab.servers import eventually
+from tests.support.store_live import open_store
+
+pytestmark = pytest.mark.live
 
 KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 AUTHORITY = (
@@ -132,9 +134,9 @@ def test_the_certificate_of_another_host_is_refused(url: str, another: TlsServer
 
 
 @pytest.mark.usefixtures("as_with_redis_py_5")
-def test_a_store_refuses_the_certificate_of_another_host(another: TlsServer, folder: Path, api: str) -> None:
+def test_a_store_refuses_the_certificate_of_another_host(another: TlsServer, folder: Path, api_name: str) -> None:
     url = f"rediss://127.0.0.1:{another.port}/0?ssl_ca_certs={folder / 'other.pem'}"
-    store = open_store(api, [url], name=api, replicas=1, write=1, read=1, within_s=0.5)
+    store = open_store(api_name, [url], name=api_name, replicas=1, write=1, read=1, within_s=0.5)
     try:
         while not another.accepted:
             with pytest.raises(Unavailable):

@@ -16,9 +16,9 @@ from holdfast._commands.choose import shipped
 from holdfast._commands.choose.deployments import BY_KEY, DEPLOYMENTS, FAULTS, KEPT, STOPS
 from holdfast._commands.choose.lock_figures import shipped_lock_figures
 from holdfast._commands.choose.locking_modes import strategies
+from tests.support import ROOT
 from tools import choosing_page
 
-ROOT = Path(__file__).parents[2]
 MADE = {name: ROOT / path for name, path in converter.PAGES.items()}
 GUARANTEES = (ROOT / "docs" / "project" / "guarantees.md").read_text()
 

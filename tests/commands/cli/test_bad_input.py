@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from commands import Commands
 
 import holdfast
 from holdfast.lab.servers import free_port
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.commands import Commands
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 

@@ -12,9 +12,9 @@ from typing import Any
 from xml.etree import ElementTree
 
 import pytest
-from commands import Commands, is_running
 
 from holdfast.lab.servers import eventually
+from tests.support.commands import Commands, is_running
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 

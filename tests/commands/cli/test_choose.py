@@ -11,7 +11,6 @@ from typing import Any
 
 import click
 import pytest
-from commands import PROGRAM, Commands
 
 import holdfast
 from holdfast._commands.choose.lock_figures import shipped_lock_figures
@@ -21,6 +20,7 @@ from holdfast._commands.choose.question import with_defaults
 from holdfast._commands.cli.choose import command
 from holdfast._commands.cli.choose_lock import code
 from holdfast._runtime.threads import drive
+from tests.support.commands import PROGRAM, Commands
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 

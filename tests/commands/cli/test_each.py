@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines import ON_SESSIONS
 
 import holdfast
 from holdfast._commands.jobs.demo import PROGRAM
 from holdfast._commands.jobs.records import JobRecords
 from holdfast._commands.jobs.state import JobCounters
 from holdfast.lab.servers import eventually
+from tests.support.engines import ON_SESSIONS
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 

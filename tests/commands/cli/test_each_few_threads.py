@@ -7,7 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from commands import Commands
+
+from tests.support.commands import Commands
 
 pytestmark = pytest.mark.live
 

@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import PROGRAM, Commands, is_running
 
 import holdfast
 from holdfast._runtime.threads import drive
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import ClaimView, Turnstile
+from tests.support.commands import PROGRAM, Commands, is_running
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="lead needs POSIX signals")]
 

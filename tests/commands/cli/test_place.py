@@ -22,6 +22,8 @@ from holdfast.placement.nodes_file import load
 from holdfast.placement.plan import Plan
 from holdfast.placement.registry import ALGORITHMS
 
+pytestmark = pytest.mark.live
+
 PROGRAM = (sys.executable, "-m", "holdfast")
 NODES = "a,b,c,d,e"
 ODD = [b"plain", b"two words", b" edges ", "häß→🐙".encode(), b"\xff\xfe bad", b"tab\there", b"--", b"plain", b"\rx"]

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands import PROGRAM, Commands
 
 import holdfast
 from holdfast._commands.cli.main import VERBS
 from holdfast.lab.servers import eventually
+from tests.support.commands import PROGRAM, Commands
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 

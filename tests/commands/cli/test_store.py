@@ -12,6 +12,8 @@ import pytest
 
 import holdfast
 
+pytestmark = pytest.mark.live
+
 PROGRAM = (sys.executable, "-m", "holdfast")
 
 

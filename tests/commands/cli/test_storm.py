@@ -13,6 +13,7 @@ from holdfast._commands.cli.storm import command, delayed_interrupts
 from holdfast.errors import Misuse, Unavailable, Unsupported
 from holdfast.lab.storm.plan import FAULTS
 from holdfast.lab.storm.workloads import WORKLOADS
+from tests.support import ROOT
 
 GIVEN = ("--engine", "redis://127.0.0.1:1")
 
@@ -127,7 +128,7 @@ def test_ctrl_c_is_what_ended_it_also_where_an_engine_is_away_just_then() -> Non
 
 
 def test_the_page_says_of_each_fault_and_workload_what_the_command_does() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "project" / "storm.md").read_text()
+    page = (ROOT / "docs" / "project" / "storm.md").read_text()
     rows = {row[1]: row[2] for row in re.finditer(r"^\| `(\w+)` \| (.+) \| .+ \|$", page, re.MULTILINE)}
     assert {name: rows.get(name) for name in FAULTS} == {name: fault.what for name, fault in FAULTS.items()}
     assert set(rows) >= WORKLOADS.keys()

@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from commands import Commands
 
 import holdfast
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.commands import Commands
 
 pytestmark = pytest.mark.live
 

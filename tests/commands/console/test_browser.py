@@ -15,13 +15,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands import Commands
-from peer import Peer
 
 import holdfast
 from holdfast._runtime.threads import drive
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
+from tests.support.commands import Commands
+from tests.support.peer import Peer
 from tools.browser import Browser
 
 pytestmark = pytest.mark.live

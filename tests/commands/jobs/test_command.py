@@ -8,7 +8,6 @@ import threading
 from pathlib import Path
 
 import pytest
-from job_members import time_out_when, until
 
 from holdfast._commands.jobs.collecting import OUT_BYTES
 from holdfast._commands.jobs.command import JobCommand
@@ -16,6 +15,7 @@ from holdfast._commands.jobs.items import ARGUMENT_BYTES
 from holdfast._commands.jobs.running_command import CommandOutcome, RunningCommand
 from holdfast._commands.processes.cannot_start import CannotStart
 from holdfast.errors import Misuse
+from tests.support.job_members import time_out_when, until
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now
-from job_members import JOB, Fleet, Later, lines, until
 
 from holdfast._commands.jobs.command import JobCommand
 from holdfast._commands.jobs.items import item
@@ -28,6 +26,8 @@ from holdfast.engines.memory import MemoryEngine, MemoryLink
 from holdfast.errors import HoldfastError, OutcomeUnknown, StaleToken
 from holdfast.model import Change, State
 from holdfast.sync import Client, Lease, OpenCell
+from tests.support.client_control import renew_now
+from tests.support.job_members import JOB, Fleet, Later, lines, until
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

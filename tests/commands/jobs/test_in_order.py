@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from job_members import Fleet, lines, until
 
 from holdfast._commands.jobs.job_input import JobInput
 from holdfast._commands.jobs.member import JobMember
 from holdfast._commands.jobs.printing import OutputPrinter
+from tests.support.job_members import Fleet, lines, until
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from job_members import Fleet, lines, until
 
 from holdfast._commands.jobs.items import NEWER_BLOCK, item, pack, unpack
 from holdfast._commands.jobs.job_input import JobInput
 from holdfast._commands.jobs.publishing import StreamPublisher, publish
 from holdfast._commands.jobs.reading import start_reading
 from holdfast.errors import HoldfastError, Misuse
+from tests.support.job_members import Fleet, lines, until
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from job_members import Fleet, lines, until
 
 from holdfast._commands.jobs.items import JobItem
 from holdfast._commands.jobs.partition import OwnedPartition
@@ -15,6 +14,7 @@ from holdfast.contract import Request
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import Misuse
 from holdfast.model import CellReply, CellSnapshot, Change, Fence
+from tests.support.job_members import Fleet, lines, until
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from job_members import Fleet, lines, time_out_when, until
 
 from holdfast._commands.processes.cannot_start import CannotStart
+from tests.support.job_members import Fleet, lines, time_out_when, until
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from job_members import Fleet, lines
 
 from holdfast._commands.jobs.printing import OutputPrinter
 from holdfast.errors import HoldfastError
 from holdfast.lab.servers import eventually
+from tests.support.job_members import Fleet, lines
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

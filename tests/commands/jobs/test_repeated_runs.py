@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from job_members import JOB, Fleet, lines, until
 
 from holdfast._commands.jobs.dry_run import planned_commands
 from holdfast._commands.jobs.job_input import JobInput
 from holdfast._commands.jobs.records import NOTES
 from holdfast.errors import Misuse
+from tests.support.job_members import JOB, Fleet, lines, until
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 

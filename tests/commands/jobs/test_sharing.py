@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from job_members import Fleet, lines, until
 
 from holdfast._commands.jobs.items import InputFingerprint
 from holdfast._commands.jobs.sharing import WorkSharing
 from holdfast._commands.jobs.state import JobCounters, PartitionCounters, PublishedInput
 from holdfast.core.partitions.assignment import Assignment
 from holdfast.core.partitions.worker import Worker
+from tests.support.job_members import Fleet, lines, until
 
 PARTITIONS = 64
 

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands import PROGRAM, Commands, is_running
 
 from holdfast.lab.servers import eventually
+from tests.support.commands import PROGRAM, Commands, is_running
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists its processes")]
 

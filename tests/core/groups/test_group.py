@@ -11,9 +11,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-import scripted
-from apis import Api, go, held
-from signal_handlers import HandlerAtLine
 
 import holdfast
 from holdfast import HoldfastError, Misuse, Unavailable, testing
@@ -22,6 +19,9 @@ from holdfast.core.groups import group as groups
 from holdfast.core.groups.roster import Member
 from holdfast.engines.memory import CAPABILITIES
 from holdfast.model import UNBOUNDED, Claim, Turnstile
+from tests.support import scripted
+from tests.support.apis import Api, go, held
+from tests.support.signal_handlers import HandlerAtLine
 
 GROUP = Turnstile("group", "g", UNBOUNDED, announces=True)
 TTL_S = 15

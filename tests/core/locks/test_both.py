@@ -8,10 +8,10 @@ import threading
 from typing import Any
 
 import pytest
-from apis import Api, go, held
 
 import holdfast
 from holdfast import AcquireTimeout, LeaseLost, Misuse
+from tests.support.apis import Api, go, held
 
 
 def both_of(api: Api, old: Any, new: Any) -> Any:

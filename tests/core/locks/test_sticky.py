@@ -11,11 +11,11 @@ import threading
 from typing import Any
 
 import pytest
-from apis import Api, go, held
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, StaleToken, Unavailable, sync
 from holdfast.core.locks import sticky
 from holdfast.hooks import Event
+from tests.support.apis import Api, go, held
 
 
 async def take(lock: Any) -> None:

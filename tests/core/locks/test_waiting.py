@@ -7,7 +7,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from scripted import LOCK, START_S, Runtime, done, request_lost, says
 
 from holdfast import model
 from holdfast._runtime.threads import drive
@@ -17,6 +16,7 @@ from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Spin
 from holdfast.errors import AcquireTimeout, Misuse, OutcomeUnknown, Unavailable
 from holdfast.model import Claim, ClaimStatus, Signal, State
+from tests.support.scripted import LOCK, START_S, Runtime, done, request_lost, says
 
 HOLDER = Claim("holder", 1, 600.0)
 

@@ -9,10 +9,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from apis import Api, go
-from lease_lives import ended
-from ledger import Ledger, is_even, moving, owners_of, until
-from scripted import Runtime, unavailable
 
 from holdfast import LeaseLost, Misuse, StaleToken, aio, sync
 from holdfast._runtime.threads import drive
@@ -21,6 +17,10 @@ from holdfast.core.partitions.membership import MemberInfo, member_turnstile, pa
 from holdfast.core.partitions.share import ShareBase
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Claim, Signal
+from tests.support.apis import Api, go
+from tests.support.lease_lives import ended
+from tests.support.ledger import Ledger, is_even, moving, owners_of, until
+from tests.support.scripted import Runtime, unavailable
 
 COUNT = 32
 

@@ -9,10 +9,10 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from ledger import Ledger, until
 
 from holdfast import aio, sync
 from holdfast.engines.memory import MemoryEngine
+from tests.support.ledger import Ledger, until
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from apis import Api, go
 
 from holdfast import Misuse, Unsupported
+from tests.support.apis import Api, go
 
 COUNT = 30
 

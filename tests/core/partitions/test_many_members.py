@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from ledger import is_even, owners_of
 
 from holdfast.core.partitions import intervals, stored_shares
 from holdfast.core.partitions.assignment import Assignment
@@ -14,6 +13,7 @@ from holdfast.model import CellSnapshot, Change
 from holdfast.testing.threads import FakeClient
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from tests.support.ledger import is_even, owners_of
 
 COUNT = 60
 

@@ -7,14 +7,14 @@ import re
 from typing import Any
 
 import pytest
-from apis import Api, go
-from ledger import Ledger
-from scripted import Box, Runtime
 
 from holdfast import LeaseLost, Misuse, StaleToken
 from holdfast.core.partitions.membership import member_info
 from holdfast.core.partitions.observer import PartitionObserver
 from holdfast.model import ClaimView, Snapshot, Turnstile
+from tests.support.apis import Api, go
+from tests.support.ledger import Ledger
+from tests.support.scripted import Box, Runtime
 
 COUNT = 30
 

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from apis import Api, go
-from ledger import Ledger, is_even, owners_of
 
 from holdfast import Misuse
 from holdfast.errors import Unavailable
+from tests.support.apis import Api, go
+from tests.support.ledger import Ledger, is_even, owners_of
 
 
 @pytest.fixture(params=["sync", "aio"])

@@ -12,7 +12,6 @@ from types import FrameType
 from typing import Any
 
 import pytest
-from scripted import START_S, Box, Runtime, reply_lost, unavailable
 
 from holdfast._runtime.threads import drive
 from holdfast.core.claim_state import ClaimState
@@ -25,6 +24,7 @@ from holdfast.core.renewal.schedule import RenewalSchedule
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import Unavailable
 from holdfast.model import Turnstile
+from tests.support.scripted import START_S, Box, Runtime, reply_lost, unavailable
 
 
 class Small(MemoryEngine):

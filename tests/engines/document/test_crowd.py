@@ -12,7 +12,6 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from document_clients import LOCK
 
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
@@ -22,6 +21,7 @@ from holdfast.engines.document.steps import Call, Pause
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import NEVER_S, Claim, State
+from tests.support.document_clients import LOCK
 
 TTL_S, TIMEOUT_S = 15.0, 2.5
 

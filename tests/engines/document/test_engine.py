@@ -14,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from document_clients import LOCK, FaultyStore, Machine
 
 import holdfast
 import holdfast.aio
@@ -29,6 +28,7 @@ from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.lab.servers import eventually
 from holdfast.model import ADMITTED, CHECK, NEVER_S, Change, Claim, Fence, Signal, State, Turnstile
+from tests.support.document_clients import LOCK, FaultyStore, Machine
 
 # -- replies that were lost
 

@@ -10,11 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now
-from engines import DOCUMENT_STORES
-from observer import Observer
-from peer import Peer
-from zookeeper_live import Waiter
 
 import holdfast
 from holdfast.engines.document import links, timing
@@ -25,6 +20,11 @@ from holdfast.lab.servers.dynamodb import DynamoServer
 from holdfast.lab.servers.kubernetes import KubernetesServer
 from holdfast.lab.servers.mysql import MySqlServer
 from holdfast.lab.servers.s3 import S3Server
+from tests.support.client_control import renew_now
+from tests.support.engines import DOCUMENT_STORES
+from tests.support.observer import Observer
+from tests.support.peer import Peer
+from tests.support.zookeeper_live import Waiter
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(600)]  # some servers take long to start
 
@@ -55,7 +55,7 @@ def store(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def api() -> str:
+def api_name() -> str:
     """One API is enough: the contract suite holds both to the same answers on each store."""
     return "sync"
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import threading
 from unittest import mock
 
-from document_clients import LOCK
-
 from holdfast.engines.document.line import Line
+from tests.support.document_clients import LOCK
 
 
 def test_a_claim_that_leaves_just_as_the_thread_is_done_is_released_once() -> None:

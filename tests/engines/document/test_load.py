@@ -10,7 +10,6 @@ from typing import Any
 import click
 import pytest
 from click.testing import CliRunner
-from document_clients import LOCK, FaultyStore, Machine
 
 import holdfast
 from holdfast._commands.cli.engine_options import engine_options
@@ -26,6 +25,7 @@ from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.model import NEVER_S, Change, Fence, State
+from tests.support.document_clients import LOCK, FaultyStore, Machine
 
 
 class SlowStore(FaultyStore):

@@ -9,7 +9,6 @@ from collections.abc import Generator
 from typing import Any
 
 import pytest
-from document_clients import LOCK, FaultyStore, Machine
 
 from holdfast._util.clock import wall
 from holdfast.contract import TOMBSTONE_S
@@ -25,6 +24,7 @@ from holdfast.engines.document.unused_queues import REST_WITHOUT_CLOCK_S, RETRY_
 from holdfast.engines.document.write_turns import Update
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.model import Claim, State, Turnstile
+from tests.support.document_clients import LOCK, FaultyStore, Machine
 
 
 class Fleet(FaultyStore):

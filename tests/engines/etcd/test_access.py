@@ -13,9 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now
-from observer import Observer
-from zookeeper_live import Waiter
 
 from holdfast import Misuse, Unavailable, Unsupported, aio, connect
 from holdfast.doctor import examine
@@ -26,6 +23,9 @@ from holdfast.lab.servers import eventually
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Change
+from tests.support.client_control import renew_now
+from tests.support.observer import Observer
+from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 

@@ -7,15 +7,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now, set_patience
-from observer import Observer
-from redis_live import renewed
-from zookeeper_live import Waiter
 
 from holdfast import LeaseLost, Unavailable
 from holdfast.hooks import Event
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.etcd import EtcdEnsemble, EtcdServer
+from tests.support.client_control import renew_now, set_patience
+from tests.support.observer import Observer
+from tests.support.redis_live import renewed
+from tests.support.zookeeper_live import Waiter
 
 pytestmark = [pytest.mark.live]
 
@@ -51,7 +51,7 @@ def test_leases_and_waiters_outlive_the_leader(etcd_ensemble: EtcdEnsemble, conn
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("who", "api"), [("leader", "sync"), ("leader", "aio"), ("follower", "sync")])
+@pytest.mark.parametrize(("who", "api_name"), [("leader", "sync"), ("leader", "aio"), ("follower", "sync")])
 def test_a_paused_member_costs_no_lease_and_no_turn(
     who: str, etcd_ensemble: EtcdEnsemble, connect: Connect, observer: Look
 ) -> None:
@@ -76,7 +76,7 @@ def test_a_paused_member_costs_no_lease_and_no_turn(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("api", ["sync"])
+@pytest.mark.parametrize("api_name", ["sync"])
 def test_a_leader_that_wakes_up_extends_no_lease_for_others_have_led_since(
     etcd_ensemble: EtcdEnsemble, connect: Connect, observer: Look
 ) -> None:
@@ -124,7 +124,7 @@ def test_without_a_quorum_the_lease_ends_on_time_and_with_one_again_nothing_of_i
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("api", ["aio"])
+@pytest.mark.parametrize("api_name", ["aio"])
 def test_a_quorum_that_is_back_in_time_costs_no_lease(
     etcd_ensemble: EtcdEnsemble, connect: Connect, observer: Look
 ) -> None:
@@ -140,7 +140,7 @@ def test_a_quorum_that_is_back_in_time_costs_no_lease(
     lease.release()
 
 
-@pytest.mark.parametrize("api", ["sync"])
+@pytest.mark.parametrize("api_name", ["sync"])
 def test_one_wrong_host_of_three_is_passed_over(etcd_ensemble: EtcdEnsemble, connect: Connect) -> None:
     good = ",".join(server.address for server in etcd_ensemble.servers[:2])
     client = connect(f"etcd://127.0.0.1:{free_port()},{good}")

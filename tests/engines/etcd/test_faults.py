@@ -10,10 +10,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from client_control import renew_now
-from observer import Observer
-from peer import Peer
-from zookeeper_live import Waiter
 
 import holdfast
 from holdfast import LeaseLost, StaleToken, Unavailable
@@ -24,6 +20,10 @@ from holdfast.lab.proxy import TcpProxy, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.model import State, Turnstile
+from tests.support.client_control import renew_now
+from tests.support.observer import Observer
+from tests.support.peer import Peer
+from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 
@@ -119,9 +119,11 @@ def test_a_lease_that_nobody_renews_ends_though_others_of_its_client_go_on(etcd_
     kept.release()
 
 
-def test_many_claims_enter_and_leave_in_few_exchanges_on_one_lease(etcd_url: str, connect: Connect, api: str) -> None:
+def test_many_claims_enter_and_leave_in_few_exchanges_on_one_lease(
+    etcd_url: str, connect: Connect, api_name: str
+) -> None:
     client = connect(etcd_url)
-    session, run = client.session, drive if api == "sync" else client._loop.run
+    session, run = client.session, drive if api_name == "sync" else client._loop.run
     asked: list[int] = []
     exchange = session.runtime.link._calls.exchange
 
@@ -433,7 +435,7 @@ def test_renewals_write_nothing_though_listings_of_keys_name_no_lease(
         lease.release()
 
 
-@pytest.mark.parametrize("api", ["sync"])
+@pytest.mark.parametrize("api_name", ["sync"])
 def test_what_is_given_back_while_it_is_renewed_costs_the_others_of_that_round_nothing(
     etcd_url: str, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from observer import Observer
 
 from holdfast import OutcomeUnknown, Unavailable
 from holdfast._util.clock import monotonic
@@ -17,6 +16,7 @@ from holdfast.engines.etcd.engine import RENEW_BATCH
 from holdfast.engines.etcd.links import EtcdLink
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, ClaimStatus, State, Turnstile
+from tests.support.observer import Observer
 
 pytestmark = pytest.mark.live
 
@@ -96,7 +96,7 @@ def test_a_full_batch_is_renewed_although_each_lock_also_has_a_claim_that_is_gon
     assert states == [State.ADMITTED, State.GONE] * RENEW_BATCH
 
 
-@pytest.mark.parametrize("api", ["sync"])
+@pytest.mark.parametrize("api_name", ["sync"])
 def test_a_claim_that_entered_without_a_reply_is_removed_however_long_its_release_fails(
     etcd_url: str, connect: Callable[..., Any], observer: Callable[[str], Observer], monkeypatch: pytest.MonkeyPatch
 ) -> None:

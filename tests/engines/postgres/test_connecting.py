@@ -10,8 +10,6 @@ from typing import Any
 
 import psycopg
 import pytest
-from observer import Observer
-from peer import Peer
 from psycopg.conninfo import conninfo_to_dict
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
@@ -22,6 +20,8 @@ from holdfast.errors import LeaseLost, Misuse, Unsupported
 from holdfast.lab.proxy import TcpProxy, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PgBouncer, PostgresServer
+from tests.support.observer import Observer
+from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 

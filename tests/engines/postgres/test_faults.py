@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now, set_patience
-from peer import Peer
-from postgres_live import LivePostgres, behind, call_of
-from redis_live import Waiter, gone, renewed
 
 from holdfast import LeaseLost, StaleToken, Unavailable
 from holdfast.lab.proxy import TcpProxy, existing, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import as_user, binary, new_folder
 from holdfast.model import Change
+from tests.support.client_control import renew_now, set_patience
+from tests.support.peer import Peer
+from tests.support.postgres_live import LivePostgres, behind, call_of
+from tests.support.redis_live import Waiter, gone, renewed
 
 pytestmark = pytest.mark.live
 

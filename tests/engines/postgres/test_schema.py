@@ -8,7 +8,6 @@ from contextlib import closing
 from typing import Any
 
 import pytest
-from peer import OLDER_RELEASE, Peer
 
 import holdfast
 from holdfast._util.clock import monotonic
@@ -20,6 +19,7 @@ from holdfast.engines.postgres.system import REAL
 from holdfast.engines.postgres.target import Postgres
 from holdfast.errors import Misuse, Unavailable, Unsupported
 from holdfast.lab.servers.postgres import PostgresServer
+from tests.support.peer import OLDER_RELEASE, Peer
 
 pytestmark = pytest.mark.live
 

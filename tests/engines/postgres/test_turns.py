@@ -10,8 +10,6 @@ from typing import Any
 from unittest.mock import MagicMock, Mock
 
 import pytest
-from observer import Observer
-from peer import OLDER_RELEASE, Peer
 
 import holdfast
 from holdfast._runtime.threads import ThreadMailbox
@@ -23,6 +21,8 @@ from holdfast.errors import HoldfastError
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.model import NUDGE, Signal
+from tests.support.observer import Observer
+from tests.support.peer import OLDER_RELEASE, Peer
 
 pytestmark = pytest.mark.live
 

@@ -6,7 +6,6 @@ from collections.abc import Collection, Sequence
 from typing import Any, Generic, TypeVar
 
 import pytest
-from quorum_cells_model import KEYS, Node
 
 from holdfast.engines.quorum import cell_openings, cell_reads, cell_scripts, cells
 from holdfast.engines.quorum.cell_copies import QuorumCell
@@ -14,6 +13,7 @@ from holdfast.engines.quorum.nodes import NOT_ASKED, QuorumNodes
 from holdfast.engines.quorum.rounds import Operation, QuorumRound, at_once
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import CellReply, CellSnapshot, Fence
+from tests.support.quorum_cells_model import KEYS, Node
 
 T = TypeVar("T")
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 import pytest
-from quorum_cells_model import Model
 
 from holdfast._transport.redis.script import Script
 from holdfast.engines.quorum import cell_copies, cell_openings, cell_scripts
 from holdfast.engines.quorum.cell_copies import QuorumCell, Stamp
 from holdfast.engines.quorum.rounds import Operation
 from holdfast.lab.checkers import linearizable
+from tests.support.quorum_cells_model import Model
 
 
 def violated(seeds: Sequence[int], size: int, holders: int = 3, readers: int = 2) -> int | None:

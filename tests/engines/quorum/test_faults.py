@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now, set_patience
-from observer import Observer
-from redis_live import renewed
 
 from holdfast import OutcomeUnknown, Unavailable
 from holdfast.lab.proxy import TcpProxy, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import SYNCED, QuorumServers, url_of
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.client_control import renew_now, set_patience
+from tests.support.observer import Observer
+from tests.support.redis_live import renewed
 
 pytestmark = pytest.mark.live
 

@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from least_privilege import as_user, make_redis_user, writes_and_wakes
-from observer import Observer
-from peer import Peer
 
 import holdfast
 from holdfast import LeaseLost, StaleToken
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
+from tests.support.least_privilege import as_user, make_redis_user, writes_and_wakes
+from tests.support.observer import Observer
+from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 

@@ -9,10 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from engines import EXCLUSIVE
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from quorum_model import Node, Rules
 
 import holdfast
 from holdfast import aio
@@ -29,6 +27,8 @@ from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.quorum import QuorumServers, url_of
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import UNBOUNDED, Claim, ClaimStatus, State, Turnstile
+from tests.support.engines import EXCLUSIVE
+from tests.support.quorum_model import Node, Rules
 
 Three = list[RedisServer]
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from quorum_model import Bounds, Found, Rules, check
 
 from holdfast.engines.quorum import protocol
+from tests.support.quorum_model import Bounds, Found, Rules, check
 
 THREE = Bounds(clients=3, late=0)
 LATE = Bounds(clients=2)

@@ -15,12 +15,8 @@ import pytest
 
 redis = pytest.importorskip("redis")
 
-from client_control import set_patience  # noqa: E402
-from least_privilege import as_user, can_do_everything, make_redis_user  # noqa: E402
-from observer import Observer  # noqa: E402
 from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster  # noqa: E402
 from redis.cluster import RedisCluster as BlockingRedisCluster  # noqa: E402
-from redis_live import Waiter, renewed  # noqa: E402
 
 import holdfast  # noqa: E402
 from holdfast import Misuse, OutcomeUnknown, StaleToken, Unavailable, Unsupported, aio, fence  # noqa: E402
@@ -29,6 +25,10 @@ from holdfast.lab.servers import eventually, free_port  # noqa: E402
 from holdfast.lab.servers.redis import RedisServer  # noqa: E402
 from holdfast.lab.servers.redis_deployments import ClusterNode, RedisCluster, ask, info  # noqa: E402
 from holdfast.model import Claim, Signal, Turnstile  # noqa: E402
+from tests.support.client_control import set_patience  # noqa: E402
+from tests.support.least_privilege import as_user, can_do_everything, make_redis_user  # noqa: E402
+from tests.support.observer import Observer  # noqa: E402
+from tests.support.redis_live import Waiter, renewed  # noqa: E402
 
 pytestmark = [pytest.mark.live]
 

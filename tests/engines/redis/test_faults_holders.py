@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from peer import Peer
-from redis_live import LiveRedis, gone
 
 from holdfast import LeaseLost, StaleToken
 from holdfast.lab.servers import eventually
+from tests.support.peer import Peer
+from tests.support.redis_live import LiveRedis, gone
 
 pytestmark = pytest.mark.live
 

@@ -7,11 +7,11 @@ import gc
 import threading
 
 import pytest
-from redis_live import LiveRedis
 
 import holdfast
 from holdfast import LeaseLost, aio
 from holdfast.lab.servers import eventually
+from tests.support.redis_live import LiveRedis
 
 pytestmark = pytest.mark.live
 

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from client_control import set_patience
-from redis_live import LiveRedis, Waiter, gone, in_doubt, renewed
 
 import holdfast
 from holdfast import LeaseLost, Unavailable, aio
 from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy, existing, listening
 from holdfast.lab.servers import eventually
+from tests.support.client_control import set_patience
+from tests.support.redis_live import LiveRedis, Waiter, gone, in_doubt, renewed
 
 pytestmark = pytest.mark.live
 

@@ -9,8 +9,6 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from client_control import renew_now
-from redis_live import LiveRedis, Waiter, gone, renewed
 
 from holdfast import Unavailable
 from holdfast.engines.redis.cell_scripts import OPEN, PUT
@@ -19,6 +17,8 @@ from holdfast.engines.redis.lock_scripts import ENTER_LOCK, LEAVE_LOCK, RENEW_LO
 from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy
 from holdfast.model import Change, Claim, Fence, Turnstile
+from tests.support.client_control import renew_now
+from tests.support.redis_live import LiveRedis, Waiter, gone, renewed
 
 pytestmark = pytest.mark.live
 

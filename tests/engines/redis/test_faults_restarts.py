@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_control import renew_now, set_patience
-from redis_live import LiveRedis, gone, renewed
 
 from holdfast import LeaseLost, StaleToken, Unavailable
 from holdfast._transport.redis.script import Script
 from holdfast.engines.redis import lock_scripts, scripts
 from holdfast.lab.servers import eventually
+from tests.support.client_control import renew_now, set_patience
+from tests.support.redis_live import LiveRedis, gone, renewed
 
 pytestmark = pytest.mark.live
 

@@ -12,10 +12,8 @@ import pytest
 
 pytest.importorskip("redis")
 
-from client_control import renew_now
 from redis import Redis
 from redis.asyncio import Redis as AsyncRedis
-from redis_live import renewed
 
 import holdfast
 from holdfast import fence
@@ -25,6 +23,8 @@ from holdfast.engines import engine_for
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, State, Turnstile
+from tests.support.client_control import renew_now
+from tests.support.redis_live import renewed
 
 pytestmark = pytest.mark.live
 

@@ -12,14 +12,13 @@ import pytest
 
 pytest.importorskip("redis")
 
-from store_live import open_store
-
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import SYNCED, url_of
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.data.record import RecordKey, stored_key
 from holdfast.store.node.packing import key_prefix
+from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
 
@@ -95,13 +94,13 @@ def test_a_quorum_goes_on_when_each_of_its_nodes_was_replaced(names: list[Moving
     assert tokens == sorted(set(tokens))
 
 
-def test_a_store_writes_to_the_server_that_took_over(names: list[MovingName], api: str) -> None:
-    store = open_store(api, [name.url for name in names], name=f"moving-{api}", within_s=30.0)
+def test_a_store_writes_to_the_server_that_took_over(names: list[MovingName], api_name: str) -> None:
+    store = open_store(api_name, [name.url for name in names], name=f"moving-{api_name}", within_s=30.0)
     try:
         store.set("key", b"old")
         names[0].fail_over()
         place = RecordKey(store.map().partition("key"), b"key")
-        record = (key_prefix(f"moving-{api}") + stored_key(place)).decode()
+        record = (key_prefix(f"moving-{api_name}") + stored_key(place)).decode()
 
         def has_arrived() -> bool:
             store.set("key", b"new")

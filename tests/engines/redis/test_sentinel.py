@@ -12,12 +12,8 @@ import pytest
 
 redis = pytest.importorskip("redis")
 
-from client_control import renew_now, set_patience  # noqa: E402
-from least_privilege import as_user, can_do_everything, make_redis_user  # noqa: E402
-from observer import Observer  # noqa: E402
 from redis.asyncio.sentinel import Sentinel as AsyncSentinel  # noqa: E402
 from redis.sentinel import Sentinel  # noqa: E402
-from redis_live import Waiter, gone, renewed  # noqa: E402
 
 import holdfast  # noqa: E402
 from holdfast import LeaseLost, Misuse, OutcomeUnknown, Unavailable, aio  # noqa: E402
@@ -26,6 +22,10 @@ from holdfast.engines import engine_for  # noqa: E402
 from holdfast.lab.servers import eventually, free_port  # noqa: E402
 from holdfast.lab.servers.redis import RedisServer  # noqa: E402
 from holdfast.lab.servers.redis_deployments import SERVICE, SentinelDeployment  # noqa: E402
+from tests.support.client_control import renew_now, set_patience  # noqa: E402
+from tests.support.least_privilege import as_user, can_do_everything, make_redis_user  # noqa: E402
+from tests.support.observer import Observer  # noqa: E402
+from tests.support.redis_live import Waiter, gone, renewed  # noqa: E402
 
 pytestmark = [pytest.mark.live]
 

@@ -16,12 +16,12 @@ from types import FrameType
 from typing import Any
 
 import pytest
-from herd import sqlite_says
 
 from holdfast.contract import Request
 from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.model import Claim, State, Turnstile
+from tests.support.herd import sqlite_says
 
 LOCK = Turnstile("lock", "x", 1)
 

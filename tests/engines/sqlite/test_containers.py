@@ -10,10 +10,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from observer import Observer
-from peer import Peer
 
 from holdfast.lab.servers import eventually
+from tests.support.observer import Observer
+from tests.support.peer import Peer
 
 pytestmark = [
     pytest.mark.live,

@@ -16,15 +16,15 @@ from statistics import median
 from typing import Any
 
 import pytest
-from client_control import set_patience
-from observer import Observer
-from peer import Peer
 
 import holdfast
 from holdfast import LeaseLost, StaleToken, Unavailable
 from holdfast._runtime.threads import drive
 from holdfast.engines.sqlite import listener
 from holdfast.lab.servers import eventually
+from tests.support.client_control import set_patience
+from tests.support.observer import Observer
+from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 

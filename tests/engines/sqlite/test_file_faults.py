@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from observer import Observer
-from peer import Peer
 
 from holdfast import Misuse, OutcomeUnknown, StaleToken, Unavailable
 from holdfast.lab.servers import eventually
+from tests.support.observer import Observer
+from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 

@@ -24,10 +24,11 @@ from holdfast.engines.sqlite.liveness import LivenessChecks, LivenessLock
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
 from holdfast.model import ADMITTED, CHANGED, Claim, Signal, State, Turnstile
+from tests.support import ROOT
 
 LOCK = Turnstile("lock", "x", 1)
 GROUP = Turnstile("group", "g", 1 << 30, announces=True)
-SOURCE = str(Path(__file__).parents[2] / "src")
+SOURCE = str(ROOT / "src")
 
 HOLDER = """
 import os, subprocess, sys, time

@@ -9,13 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from herd import sqlite_says
-from observer import Observer
 
 import holdfast
 from holdfast._runtime.threads import drive
 from holdfast.lab.servers import eventually
 from holdfast.model import Signal
+from tests.support.herd import sqlite_says
+from tests.support.observer import Observer
 
 pytestmark = pytest.mark.live
 

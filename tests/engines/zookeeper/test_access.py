@@ -116,9 +116,9 @@ def test_a_server_that_is_not_there_is_unavailable_after_the_callers_patience(co
 
 
 def test_a_chroot_that_does_not_exist_is_said_and_used_once_it_does(
-    zookeeper_session: ZooKeeperServer, connect_to: Connect, api: str
+    zookeeper_session: ZooKeeperServer, connect_to: Connect, api_name: str
 ) -> None:
-    path = f"/no/such/{api}"
+    path = f"/no/such/{api_name}"
     client = connect_to(f"{zookeeper_session.url}{path}")
     with pytest.raises(Misuse, match=f"the chroot {path} does not exist"):
         client.lock("x").acquire()

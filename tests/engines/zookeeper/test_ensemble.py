@@ -6,14 +6,14 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from client_control import set_patience
-from observer import Observer
-from zookeeper_live import LONG, SHORT, Waiter, session_of
 
 from holdfast import LeaseLost, Unavailable
 from holdfast.hooks import Event
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.zookeeper import ZooKeeperEnsemble, ZooKeeperServer
+from tests.support.client_control import set_patience
+from tests.support.observer import Observer
+from tests.support.zookeeper_live import LONG, SHORT, Waiter, session_of
 
 pytestmark = pytest.mark.live
 

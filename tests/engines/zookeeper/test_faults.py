@@ -9,10 +9,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from client_control import renew_now
-from observer import Observer
-from peer import Peer
-from zookeeper_live import LONG, SHORT, Waiter, expire, expire_session, session_of
 
 import holdfast
 from holdfast import LeaseLost, StaleToken, Unavailable, Unsupported
@@ -20,6 +16,10 @@ from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy, existing
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
+from tests.support.client_control import renew_now
+from tests.support.observer import Observer
+from tests.support.peer import Peer
+from tests.support.zookeeper_live import LONG, SHORT, Waiter, expire, expire_session, session_of
 
 pytestmark = pytest.mark.live
 

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from observer import Observer
-from zookeeper_live import LONG
 
 from holdfast import AcquireTimeout, aio
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
+from tests.support.observer import Observer
+from tests.support.zookeeper_live import LONG
 
 pytestmark = pytest.mark.live
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from histories import LOCK, story
 
 from holdfast.lab import history
 from holdfast.lab.checkers import Verdict, agreement
 from holdfast.lab.history import Event
+from tests.support.histories import LOCK, story
 
 Claims = list[dict[str, Any]]
 Changing = Claims | Callable[[float], Claims]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 import pytest
-from histories import LOCK, proof, story
 
 from holdfast.lab import history
 from holdfast.lab.checkers import (
@@ -22,6 +21,7 @@ from holdfast.lab.checkers import (
 )
 from holdfast.lab.checkers.verdict import SHOWN
 from holdfast.lab.history import Event
+from tests.support.histories import LOCK, proof, story
 
 Check = Callable[[Sequence[Event]], Verdict]
 

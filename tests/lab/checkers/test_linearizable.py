@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from random import Random
 
 import pytest
-from histories import CellRun, changed, proof, story
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from holdfast.lab.checkers import linearizable, order_search
 from holdfast.lab.checkers.models import UNKNOWN, CellModel, HistoryOperation, Model, RegisterModel, State
 from holdfast.lab.history import Event, by_time
+from tests.support.histories import CellRun, changed, proof, story
 
 GOOD = {
     "a put is refused because another process has written under the same opening": """

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from contract.test_suite_catches_bugs import NoFenceOnOpen, NoOwnerCheck, NoVersion, OffByOne, TokensRestart
-from histories import proof
 
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.checkers import check
 from holdfast.lab.history import Event
 from holdfast.model import Claim, Fence, State, Turnstile
+from tests.contract.test_suite_catches_bugs import NoFenceOnOpen, NoOwnerCheck, NoVersion, OffByOne, TokensRestart
+from tests.support.histories import proof
 
 TTL_S = 10.0
 

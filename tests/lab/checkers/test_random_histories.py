@@ -5,12 +5,12 @@ from __future__ import annotations
 import itertools
 from random import Random
 
-from histories import TurnstileRun, changed, without
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from holdfast.lab.checkers import admission, check, fairness, orphans, progress, tokens, writes
 from holdfast.lab.history import Event
+from tests.support.histories import TurnstileRun, changed, without
 
 runs = st.builds(
     lambda seed, capacity, kills: TurnstileRun(Random(seed), capacity=capacity, kills=kills).run(),

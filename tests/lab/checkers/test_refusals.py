@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from histories import story
 
 from holdfast.lab.checkers import linearizable
+from tests.support.histories import story
 
 IMPOSSIBLE = {
     "a put is refused while the next opening is under way, and a newer one comes before that stands": """

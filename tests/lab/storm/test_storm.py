@@ -14,13 +14,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands import Commands, Ended, is_running
 
 from holdfast.lab import history
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.storm.plan import FAULTS
 from holdfast.lab.storm.workloads import WORKLOADS
+from tests.support.commands import Commands, Ended, is_running
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform == "win32", reason="stops processes by signals")]
 

@@ -7,13 +7,15 @@ from itertools import count
 from typing import Any
 
 import pytest
-from store_live import open_store
 
 from holdfast._util.clock import wall
 from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.client.bulk import Restored, StoredItem
+from tests.support.store_live import open_store
+
+pytestmark = pytest.mark.live
 
 _names = count()
 KEYS = [f"user:{number:04}".encode() for number in range(700)]
@@ -27,13 +29,13 @@ def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[QuorumServers]:
 
 
 @pytest.fixture
-def new_store(api: str, five: QuorumServers) -> Iterator[Callable[..., Any]]:
+def new_store(api_name: str, five: QuorumServers) -> Iterator[Callable[..., Any]]:
     made: list[Any] = []
     number = next(_names)
 
     def new_store(preset: str = "", name: str = "one", **options: Any) -> Any:
         urls = [server.url for server in five.servers]
-        made.append(open_store(api, urls, preset=preset, name=f"{name}-{number}", within_s=30.0, **options))
+        made.append(open_store(api_name, urls, preset=preset, name=f"{name}-{number}", within_s=30.0, **options))
         return made[-1]
 
     yield new_store

@@ -8,13 +8,15 @@ from itertools import count
 from typing import Any
 
 import pytest
-from store_live import open_store
 
 from holdfast._util.clock import wall
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.client.operations import StoreOperations
+from tests.support.store_live import open_store
+
+pytestmark = pytest.mark.live
 
 _names = count()
 
@@ -26,12 +28,12 @@ def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
 
 
 @pytest.fixture
-def new_store(api: str, urls: list[str]) -> Iterator[Callable[..., Any]]:
+def new_store(api_name: str, urls: list[str]) -> Iterator[Callable[..., Any]]:
     made: list[Any] = []
     name = f"counters-{next(_names)}"
 
     def new_store(preset: str = "", **options: Any) -> Any:
-        made.append(open_store(api, urls, preset=preset, name=name, within_s=60.0, **options))
+        made.append(open_store(api_name, urls, preset=preset, name=name, within_s=60.0, **options))
         return made[-1]
 
     yield new_store

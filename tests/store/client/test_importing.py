@@ -25,6 +25,8 @@ from holdfast.store.client.bulk import Restored, StoredItem
 from holdfast.store.client.importing import import_redis
 from holdfast.store.client.redis_source import RedisSource
 
+pytestmark = pytest.mark.live
+
 ITEMS = [StoredItem(b"a", b"1"), StoredItem(b"\xff\n", b"\0", 1_900_000_000.5), StoredItem("ü".encode(), "é".encode())]
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from store_access import MemoryAccess, Nodes, drive, put, serving
 
 from holdfast.errors import Unavailable
 from holdfast.store.client import bulk, scan
 from holdfast.store.client.scan import KeyScan
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.requests import NodeRequest, Round, ScanRecords
+from tests.support.store_access import MemoryAccess, Nodes, drive, put, serving
 
 KEYS = [f"k{number}" for number in range(60)]
 

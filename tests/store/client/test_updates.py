@@ -8,7 +8,6 @@ from random import Random
 from typing import Any
 
 import pytest
-from store_nodes import Client, Nodes
 
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.store.data.record import Record, RecordKey, WriteStamp
@@ -16,6 +15,7 @@ from holdfast.store.data.requests import EndTurn, NodeRequest, ReadRecords, Take
 from holdfast.store.protocol import turns
 from holdfast.store.protocol.polling import TRIAL_EVERY_S, TRIAL_S
 from holdfast.store.protocol.register import RegisterProtocol, WriteItem
+from tests.support.store_nodes import Client, Nodes
 
 K = b"key"
 CACHE = {"replicas": 2, "write": 1, "read": 1}

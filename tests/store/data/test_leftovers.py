@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from store_access import BEGIN_S, put
-from store_programs import GRACE_S, Program, Store
 
 from holdfast.store.data.record import ABSENT, GRACE_MS, HELD_MS
 from holdfast.store.data.requests import ChangeState
 from holdfast.store.maintenance.status import status_of
+from tests.support.store_access import BEGIN_S, put
+from tests.support.store_programs import GRACE_S, Program, Store
 
 
 def with_a_leftover(store: Store, how: str) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from copy import deepcopy
 
 import pytest
-from store_access import MemoryAccess, Nodes, drive, put, serving
 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import StoreMap
@@ -17,6 +16,7 @@ from holdfast.store.maintenance.node_states import distrust
 from holdfast.store.maintenance.readiness import Readiness
 from holdfast.store.maintenance.status import status_of
 from holdfast.store.protocol.register import RegisterProtocol, WriteItem
+from tests.support.store_access import MemoryAccess, Nodes, drive, put, serving
 
 MAP = StoreMap.static({name: f"redis://{name}" for name in "abc"}, partitions=4)
 KEYS = [f"key-{number}" for number in range(20)]

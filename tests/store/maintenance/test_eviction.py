@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 
 import pytest
-from store_access import MemoryAccess, Nodes, drive, serving
 
 from holdfast.store.client.checks import judge
 from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.probing import SETTINGS_S
 from holdfast.store.maintenance.status import status_of, unready_nodes
+from tests.support.store_access import MemoryAccess, Nodes, drive, serving
 
 THREE = {name: f"redis://{name}" for name in "abc"}
 

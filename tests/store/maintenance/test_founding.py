@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-import store_nodes
-from store_access import MemoryAccess, Nodes, drive, put
 
 from holdfast.errors import Unavailable
 from holdfast.store.data.map import Server, StoreMap
@@ -17,6 +15,8 @@ from holdfast.store.maintenance.founding import FOUNDING_MS
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.node_states import accept_loss
 from holdfast.store.protocol.register import WriteItem
+from tests.support import store_nodes
+from tests.support.store_access import MemoryAccess, Nodes, drive, put
 
 THREE = {name: f"redis://{name}" for name in "abc"}
 

@@ -7,8 +7,6 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from store_access import drive, place, put, serving
-from store_programs import GRACE_S, Program, Store
 
 from holdfast.errors import StaleToken, Unavailable
 from holdfast.store.client.scan import KeyScan
@@ -30,6 +28,8 @@ from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.node_states import accept_loss, distrust
 from holdfast.store.maintenance.repair import deliver_page
 from holdfast.store.maintenance.status import unready_nodes
+from tests.support.store_access import drive, place, put, serving
+from tests.support.store_programs import GRACE_S, Program, Store
 
 
 def with_a_late_tombstone(store: Store, token: int) -> None:

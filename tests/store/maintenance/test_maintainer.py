@@ -6,7 +6,6 @@ from collections.abc import Callable
 from itertools import count
 
 import pytest
-from store_access import MemoryAccess, Nodes, drive, place, put, serving
 
 from holdfast.errors import Unavailable
 from holdfast.store.data import marker as markers
@@ -16,6 +15,7 @@ from holdfast.store.data.record import GRACE_MS, Record, WriteStamp
 from holdfast.store.data.requests import ChangeState, JoinStore, NodeRequest, StoreHints, SumRecords, WriteRecords
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.node_states import accept_loss
+from tests.support.store_access import MemoryAccess, Nodes, drive, place, put, serving
 
 FIVE = {name: f"redis://{name}" for name in "abcde"}
 KEYS = [f"key-{number}" for number in range(60)]

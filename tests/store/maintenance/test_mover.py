@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from store_access import MemoryAccess, MemoryMapCell, Nodes, drive, place, put, serving
 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import Server, Servers, StoreMap
@@ -14,6 +13,7 @@ from holdfast.store.data.record import GRACE_MS, Record, WriteStamp
 from holdfast.store.data.requests import CLIENT_OUTDATED, NodeRefusal, NodeRequest, ProbeNode, ScanRecords, WriteRecords
 from holdfast.store.maintenance import changes
 from holdfast.store.maintenance.mover import DataMover
+from tests.support.store_access import MemoryAccess, MemoryMapCell, Nodes, drive, place, put, serving
 
 KEYS = [f"key-{number}" for number in range(100)]
 

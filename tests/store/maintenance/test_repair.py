@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from store_access import MemoryAccess, Nodes, place, put, serving
 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import StoreMap
@@ -13,6 +12,7 @@ from holdfast.store.data.record import GRACE_MS, NONE, Record, WriteStamp
 from holdfast.store.data.requests import RaiseFence, ReadRecords, StoreHints, WriteRecords
 from holdfast.store.maintenance.repair import PAGE, CopyJob, CopyPage, copy_page, deliver_page, drop_page
 from holdfast.store.maintenance.sending import MapOutdated
+from tests.support.store_access import MemoryAccess, Nodes, place, put, serving
 
 THREE = {name: f"redis://{name}" for name in "abc"}
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from store_access import drive, place, put
-from store_programs import Program, Store
 
 from holdfast.store.data.record import ABSENT, FENCED, Record, WriteStamp
 from holdfast.store.data.requests import DropRecords, NodeRequest, ProbeNode, RaiseFence, ScanRecords, WriteRecords
 from holdfast.store.maintenance.room import make_room
+from tests.support.store_access import drive, place, put
+from tests.support.store_programs import Program, Store
 
 
 @pytest.fixture

@@ -45,6 +45,8 @@ from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import StoreNode
 from holdfast.store.node.packing import pack
 
+pytestmark = pytest.mark.live
+
 NAME = "shop [a]*?\\"
 STEPS = 2000
 HOUR_MS = 3_600_000

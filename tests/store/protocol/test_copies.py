@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from store_nodes import Nodes
 
 from holdfast.errors import OutcomeUnknown
 from holdfast.store.data.record import MOST, WriteStamp, client_writer, copy_writer
 from holdfast.store.protocol.copies import KEPT, SAME, WRITTEN, CopyRules
 from holdfast.store.protocol.register import RegisterProtocol, WriteItem
+from tests.support.store_nodes import Nodes
 
 
 def test_an_import_that_is_repeated_completes_a_copy_that_reached_one_node_only() -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from store_nodes import Nodes
 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.client.operations import StoreOperations
 from holdfast.store.data import marker as markers
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.requests import ReadRecords, ReadValues
+from tests.support.store_nodes import Nodes
 
 VALUES = {f"key {number}": b"value %d" % number for number in range(60)}
 

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from store_access import MemoryAccess, Nodes, drive, put, serving
 
 from holdfast.engines.sqlite import key_values
 from holdfast.errors import OutcomeUnknown, Unavailable
@@ -19,6 +18,7 @@ from holdfast.store.data.requests import JoinStore, ProbeNode, RequestOrigin, St
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.transport.node_health import PROBE_S
 from holdfast.store.transport.servers import FileNode
+from tests.support.store_access import MemoryAccess, Nodes, drive, put, serving
 
 ORIGIN = RequestOrigin("static-1", 1)
 

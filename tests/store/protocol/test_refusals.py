@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-import store_nodes
-from store_access import MemoryAccess, Nodes, drive, place, put, serving
 
 from holdfast.errors import Unavailable
 from holdfast.store.client.operations import StoreOperations
@@ -17,6 +15,8 @@ from holdfast.store.data.requests import NodeRequest, ReadHints, StoreHints, Sum
 from holdfast.store.maintenance.diagnosis import STEADY_MS
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.transport.node_health import NodeHealth
+from tests.support import store_nodes
+from tests.support.store_access import MemoryAccess, Nodes, drive, place, put, serving
 
 CACHE = {"replicas": 2, "write": 1, "read": 1}
 KEYS = [f"key-{number}" for number in range(40)]

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from store_nodes import WALL_S, Nodes
 
 from holdfast.errors import Misuse, OutcomeUnknown, StaleToken, Unavailable, Unsupported
 from holdfast.store.client.operations import MOST_AT_ONCE, StoreOperations
@@ -22,6 +21,7 @@ from holdfast.store.data.requests import (
     WriteRecords,
 )
 from holdfast.store.protocol.register import WriteItem
+from tests.support.store_nodes import WALL_S, Nodes
 
 K = b"key"
 SOON = (WALL_S + 1010) * 1_000_000

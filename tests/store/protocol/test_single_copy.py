@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from store_nodes import Nodes
 
 from holdfast.errors import OutcomeUnknown
 from holdfast.store.data.requests import NodeRequest, WriteRecords
 from holdfast.store.protocol.register import WriteItem
+from tests.support.store_nodes import Nodes
 
 K = b"key"
 

@@ -38,18 +38,20 @@ from holdfast.store.transport.links import StoreLink
 from holdfast.store.transport.node_health import NodeHealth
 from holdfast.store.transport.servers import NodeServers
 
+pytestmark = pytest.mark.live
+
 PATIENCE_S = 60.0
 
 
 class Asker:
     """One client of some nodes, on either API."""
 
-    def __init__(self, api: str, nodes: Mapping[str, str]) -> None:
+    def __init__(self, api_name: str, nodes: Mapping[str, str]) -> None:
         self.map = StoreMap.static(nodes, name="s", replicas=1, write=1, read=1)
         self.health = NodeHealth(nodes, now=time.monotonic, random=random)
-        servers = NodeServers("s", self.health, asynchronous=api == "aio")
+        servers = NodeServers("s", self.health, asynchronous=api_name == "aio")
         servers.update(self.map.servers)
-        self._runner = asyncio.Runner() if api == "aio" else None
+        self._runner = asyncio.Runner() if api_name == "aio" else None
         self.link: Any
         if self._runner is None:
             self.link = StoreLink(servers, lambda epoch: self.map)
@@ -94,11 +96,11 @@ def one_round(round: Round) -> Generator[Round, Any, Any]:
 
 
 @pytest.fixture
-def tracker(api: str) -> Iterator[Callable[..., Asker]]:
+def tracker(api_name: str) -> Iterator[Callable[..., Asker]]:
     made: list[Asker] = []
 
     def make(nodes: Mapping[str, str], *, enroll: bool = True) -> Asker:
-        made.append(Asker(api, nodes))
+        made.append(Asker(api_name, nodes))
         if enroll:
             made[-1].enroll()
         return made[-1]

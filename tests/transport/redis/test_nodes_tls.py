@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from store_live import open_store
 
 from holdfast.engines import engine_for
 from holdfast.engines.common.facts import ServerAccess, read_facts
 from holdfast.lab.servers import free_port
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
 
@@ -52,10 +52,12 @@ def test_a_quorum_hands_a_lock_over_to_a_waiter(secure: tuple[list[str], str], c
 
 
 def test_a_store_keeps_values_that_are_larger_than_the_buffers_of_a_socket(
-    secure: tuple[list[str], str], api: str
+    secure: tuple[list[str], str], api_name: str
 ) -> None:
     addresses, query = secure
-    store = open_store(api, [f"rediss://{address}/0{query}" for address in addresses], name=api, within_s=60.0)
+    store = open_store(
+        api_name, [f"rediss://{address}/0{query}" for address in addresses], name=api_name, within_s=60.0
+    )
     try:
         value = bytes(range(256)) * 8_000
         store.set("k", value)

@@ -38,7 +38,7 @@ maximum on a majority of the servers before using it.
 * The server's counters then restart above every token issued so far. To find the highest token, the client asks a
 majority of the other servers. Each token was stored on a majority too, so at least one of them knows it.
 
-``tests/unit/test_quorum_model.py`` runs this code under all orders of events, and shows that each rule is needed.
+``tests/engines/quorum/test_protocol.py`` runs this code under all orders of events, and shows that each rule is needed.
 """
 
 from __future__ import annotations

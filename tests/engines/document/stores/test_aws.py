@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from waiting import hand_over
 
 import holdfast
 from holdfast.errors import Misuse, OutcomeUnknown, Unsupported
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.dynamodb import DynamoServer
 from holdfast.lab.servers.s3 import S3Server
+from tests.support.waiting import hand_over
 
 boto3 = pytest.importorskip("boto3")
 dynamodb = pytest.importorskip("holdfast.engines.document.stores.dynamodb")

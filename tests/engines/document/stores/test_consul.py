@@ -7,13 +7,13 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from waiting import hand_over
 
 import holdfast
 from holdfast.engines.document.stores.consul import ConsulStore
 from holdfast.errors import Misuse
 from holdfast.lab.servers.consul import ConsulServer
 from holdfast.lab.servers.server import eventually, free_port
+from tests.support.waiting import hand_over
 
 pytestmark = pytest.mark.live
 

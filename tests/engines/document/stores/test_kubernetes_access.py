@@ -16,8 +16,6 @@ from typing import Any
 
 import pytest
 import yaml
-from client_control import renew_now
-from least_privilege import can_do_everything
 
 import holdfast
 from holdfast import Misuse, Unavailable, Unsupported
@@ -27,12 +25,15 @@ from holdfast.engines.document.stores.kubernetes.api import VERBS
 from holdfast.engines.document.stores.kubernetes.lease import LeaseVersion
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.kubernetes import ADMIN, WORKER, KubernetesServer
+from tests.support import ROOT
+from tests.support.client_control import renew_now
+from tests.support.least_privilege import can_do_everything
 
 pytestmark = pytest.mark.live
 
 Store = Callable[..., KubernetesStore]
-PAGE = Path(__file__).parents[2] / "docs" / "stores.md"
-EXAMPLES = Path(__file__).parents[2] / "examples" / "kubernetes"
+PAGE = ROOT / "docs" / "stores.md"
+EXAMPLES = ROOT / "examples" / "kubernetes"
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from document_clients import Machine
 
 from holdfast.engines.document.links import call_store
 from holdfast.engines.document.steps import Call, Pause
@@ -20,6 +19,7 @@ from holdfast.engines.document.stores.kubernetes import KubernetesStore, lease
 from holdfast.engines.document.stores.kubernetes.api import ApiReply
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Claim, State, Turnstile
+from tests.support.document_clients import Machine
 
 ELECTION = Turnstile("election", "e", 1, announces=True)
 SETTINGS = SimpleNamespace(host="http://fake", auth_settings=dict, ssl_ca_cert=None, verify_ssl=True, proxy=None)

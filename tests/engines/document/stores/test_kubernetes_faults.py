@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from client_control import renew_now
-from kubernetes_live import WRITES, RefusingApi
-from observer import Observer
-from zookeeper_live import Waiter
 
 from holdfast import Misuse, OutcomeUnknown, Unavailable
 from holdfast.engines.document import Throttled
 from holdfast.engines.document.stores.kubernetes import KubernetesStore
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.kubernetes import KubernetesServer
+from tests.support.client_control import renew_now
+from tests.support.kubernetes_live import WRITES, RefusingApi
+from tests.support.observer import Observer
+from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 

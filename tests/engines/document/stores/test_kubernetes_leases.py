@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from client_control import renew_now
 
 import holdfast
 from holdfast import Misuse, Unavailable
@@ -16,6 +15,7 @@ from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stores.kubernetes import KubernetesStore
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.kubernetes import KubernetesServer
+from tests.support.client_control import renew_now
 
 pytestmark = pytest.mark.live
 

@@ -9,11 +9,11 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from waiting import hand_over
 
 import holdfast
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
+from tests.support.waiting import hand_over
 
 pymongo = pytest.importorskip("pymongo")
 stores = pytest.importorskip("holdfast.engines.document.stores.mongodb")

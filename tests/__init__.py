@@ -1,0 +1,1 @@
+"""The folders mirror ``src/holdfast``, without leading underscores. Helpers are in ``support``."""
