@@ -27,6 +27,8 @@ from tests.support.client_fixtures import *  # noqa: F403
 from tests.support.document_stores import *  # noqa: F403
 from tests.support.selection import ByServer, leave_out_repetitions
 
+pytest_plugins = ["tests.support.processor_time"]
+
 settings.register_profile("patient", deadline=None)  # that a machine is busy is no failure
 settings.load_profile("patient")
 

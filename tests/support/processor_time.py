@@ -1,0 +1,79 @@
+"""A pytest plugin that prints the processor time of each folder of tests, so that growth is seen.
+
+A test is charged with its own process and with the processes that ended and were waited for while it ran. Orphans are
+not counted. ``--junitxml`` has each test's figure as the property ``processor_s``.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Generator
+from pathlib import PurePosixPath
+
+import pytest
+
+STARTING = "(imports and collection)"
+SHARED = "(servers that tests share)"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    text = "print the processor time of each folder, and of the N costliest tests"
+    parser.addoption("--processor-time", type=int, nargs="?", const=0, metavar="N", help=text)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("processor_time") is not None:
+        config.pluginmanager.register(Meter())
+
+
+def _used_s() -> float:
+    times = os.times()
+    return time.process_time() + times.children_user + times.children_system
+
+
+class Meter:
+    """Measures in the process that runs the tests, and adds up in the one that reports. Reports carry the figures."""
+
+    def __init__(self) -> None:
+        self._charged_s = 0.0
+        self._unreported: Counter[str] = Counter()
+        self._spent: Counter[str] = Counter()
+
+    def _charge(self, to: str) -> None:
+        before_s, self._charged_s = self._charged_s, _used_s()
+        self._unreported[to] += self._charged_s - before_s
+
+    def pytest_collection_finish(self) -> None:
+        self._charge(STARTING)
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_teardown(self, item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
+        if nextitem is None:  # the last teardown stops the shared servers
+            self._charge(item.nodeid)
+        try:
+            return (yield)
+        finally:
+            self._charge(SHARED if nextitem is None else item.nodeid)
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        report = yield
+        if report.when == "teardown":
+            report.user_properties.append(("processor_s", round(self._unreported[item.nodeid], 4)))
+            vars(report)["spent"], self._unreported = dict(self._unreported), Counter()
+        return report
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._spent.update(getattr(report, "spent", {}))
+
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+        folders: Counter[str] = Counter()
+        for name, spent_s in self._spent.items():
+            path, is_test, _ = name.partition("::")
+            folders[str(PurePosixPath(path).parent) if is_test else name] += spent_s
+        terminalreporter.section(f"{self._spent.total():.0f} s of processor time")
+        tests = Counter({name: spent_s for name, spent_s in self._spent.items() if "::" in name})
+        for name, spent_s in (*folders.most_common(), *tests.most_common(config.getoption("processor_time"))):
+            terminalreporter.line(f"{spent_s:7.1f} s  {name}")
