@@ -11,6 +11,8 @@ The source is rewritten by these rules:
   the other variable names listed in `TWINS`.
 - Any other ``await x.method()`` becomes ``drive(x.method())``. Such a method is a coroutine that both APIs share, and
   ``drive`` runs it without an event loop.
+- ``await function()`` becomes ``function()`` if the function is a parameter, is defined in the same file, or has the
+  prefix ``async_``. Any other ``await`` is refused, since the blocking API would return a coroutine.
 - A statement is left out if its first line has the comment ``# asyncio only``.
 - The text replacements in `PHRASES` are applied. Most of them adjust docstrings.
 
@@ -76,10 +78,12 @@ PHRASES = {
 }
 
 
+class Untranslatable(Exception):
+    """An ``await`` that has no blocking version."""
+
+
 def translate(source: str) -> str:
-    """Convert the source code of an asyncio module into the source code of its blocking version. The
-    result is not formatted yet.
-    """
+    """Return the blocking version of an asyncio module's source, not formatted yet. Raises `Untranslatable`."""
     text = _replace(source, _only_asyncio(source))
     text = _replace(text, _awaits(text))
     for asyncio_phrase, blocking_phrase in PHRASES.items():
@@ -110,7 +114,9 @@ def _awaits(source: str) -> list[tuple[int, int, str]]:
         return starts[line - 1] + len(lines[line - 1].encode()[:column].decode())  # ast counts columns in bytes
 
     edits: list[tuple[int, int, str]] = []
-    for node in ast.walk(ast.parse(source)):
+    tree = ast.parse(source)
+    _check_awaits(tree, {node.name for node in tree.body if isinstance(node, ast.AsyncFunctionDef)})
+    for node in ast.walk(tree):
         if isinstance(node, ast.Await):
             call, stop = node.value, (node.end_lineno or 0, node.end_col_offset or 0)
             receiver = call.func.value if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) else None
@@ -121,6 +127,26 @@ def _awaits(source: str) -> list[tuple[int, int, str]]:
             edits.append((begin - bool(in_parentheses), position(call.lineno, call.col_offset), opened))
             edits.append((end, end + bool(in_parentheses), closed))
     return edits
+
+
+def _check_awaits(node: ast.AST, twins: set[str]) -> None:
+    """Raise `Untranslatable` for an ``await`` that no rule covers. ``twins`` are functions with blocking versions."""
+    if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        twins = twins | {one.arg for one in ast.walk(node.args) if isinstance(one, ast.arg)}
+        twins |= {one.name for one in node.body if isinstance(one, ast.AsyncFunctionDef)}
+    if isinstance(node, ast.Await):
+        match node.value:
+            case ast.Call(func=ast.Name(id=name)) if name in twins or name.startswith("async_"):
+                pass
+            case ast.Call(func=ast.Attribute(value=owner)) if ast.unparse(owner) not in ("asyncio", "trio"):
+                pass
+            case _:
+                raise Untranslatable(
+                    f"`{ast.unparse(node)}` has no blocking version. Call a protocol through its module "
+                    "(`await cells.read(…)`), or mark the statement with `# asyncio only`"
+                )
+    for child in ast.iter_child_nodes(node):
+        _check_awaits(child, twins)
 
 
 def _line_starts(source: str) -> list[int]:
@@ -140,7 +166,10 @@ def blocking_files() -> dict[Path, str]:
     with TemporaryDirectory() as folder:
         for origin, target in FILES.items():
             drive = f"from {'.' * len(Path(target).parts)}_runtime.threads import drive"
-            text = translate((PACKAGE / origin).read_text(encoding="utf-8"))
+            try:
+                text = translate((PACKAGE / origin).read_text(encoding="utf-8"))
+            except Untranslatable as refusal:
+                sys.exit(f"{origin}: {refusal}")
             # Add the import of `drive` to every file. Ruff runs below, and removes the import
             # from files that do not use it.
             text = text.replace("import annotations\n", f"import annotations\n{drive}\n", 1)

@@ -17,7 +17,7 @@ import pytest
 import holdfast
 from holdfast.model import Claim, Turnstile
 from holdfast.testing.engine import ScriptedEngine
-from tests.support.apis import go, held
+from tests.support.apis import Api, go, held
 from tests.support.interrupts import InterruptedAsyncClient, InterruptedClient, Plan
 
 pytestmark = pytest.mark.filterwarnings("ignore:a lease on:ResourceWarning")
@@ -406,4 +406,4 @@ def test_an_interrupt_at_any_call_also_a_second_one_leaves_nothing_behind(scenar
             for second in range(first + 1, passed):
                 await run(api, scenario(), frozenset([first, second]))
 
-    asyncio.run(main())
+    Api(api).run_main(main())

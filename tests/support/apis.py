@@ -6,14 +6,23 @@ import asyncio
 import contextlib
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine
+from contextvars import ContextVar
 from typing import Any
 
 from holdfast import aio, sync, testing
 
+_BLOCKING = ContextVar("blocking", default=False)
+
 
 async def go(result: Any) -> Any:
-    """Return the result of a method. Await it if the method belongs to the asyncio API."""
-    return await result if inspect.isawaitable(result) else result
+    """Return the result of a method, awaited on the asyncio API. The blocking API must return nothing awaitable."""
+    if not inspect.isawaitable(result):
+        return result
+    if _BLOCKING.get():
+        if inspect.iscoroutine(result):
+            result.close()
+        raise AssertionError(f"the blocking API returned {result!r}")
+    return await result
 
 
 @contextlib.asynccontextmanager
@@ -61,4 +70,12 @@ class Api:
             finally:
                 await go(hf.close() if self.name == "sync" else hf.aclose())
 
-        asyncio.run(main())
+        self.run_main(main())
+
+    def run_main(self, main: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine that makes its own clients, and tell `go` which API they have."""
+        before = _BLOCKING.set(self.name == "sync")
+        try:
+            asyncio.run(main)
+        finally:
+            _BLOCKING.reset(before)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tools import unasync
 
 
@@ -38,3 +40,15 @@ class Store(StoreBase):
             return self.all("é", drive(cells.read(fill())))["é"]
 '''
     assert unasync.translate(asyncio_source) == blocking_source
+
+
+@pytest.mark.parametrize("awaited", ["read(key)", "self.task", "asyncio.sleep(1)", "readers[0]()", "fill()"])
+def test_an_await_without_a_blocking_version_is_refused(awaited: str) -> None:
+    source = f"""
+from ..core.cell import read
+async def other(fill): ...
+async def get(self, key):
+    return await {awaited}
+"""
+    with pytest.raises(unasync.Untranslatable, match=re.escape(awaited)):
+        unasync.translate(source)

@@ -96,7 +96,7 @@ class Clients:
                 for client in self.made:
                     await go(client.close() if self.api.name == "sync" else client.aclose())
 
-        asyncio.run(main())
+        self.api.run_main(main())
 
 
 @pytest.fixture
