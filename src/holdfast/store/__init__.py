@@ -1,8 +1,8 @@
 """A replicated key-value store, which keeps each value on several independent servers, called nodes.
 
 The store stays available when some nodes fail, and moves data when nodes are added or removed.
-docs/project/architecture.md follows one write through the subpackages. Each subpackage imports only
-from those later in this list:
+docs/project/architecture.md follows one write through the subpackages. Each subpackage imports only from those later in
+this list:
 
 - `client`: the API for threads and for asyncio, and `client.admin`, which creates stores and changes their nodes.
 - `maintenance`: background work. It copies data to empty nodes, repairs replicas, delivers writes that a node missed,

@@ -36,30 +36,28 @@ from .running import RunningStore
 from .state import DEFAULTS
 
 FILL_S = 3600.0
-"""The time limit, in seconds, for `StoreAdmin.repair` to copy data back onto servers that have lost theirs."""
+"""How long `StoreAdmin.repair` may take to fill the nodes that lost their data."""
 
 _OPTIONS = replace(DEFAULTS, keep=False)
 
 
 class PlannedChange(NamedTuple):
-    """A plan to change which servers a key-value store uses, with the data that would have to move."""
+    """A plan to change which nodes a store uses, with the data that would have to move."""
 
     before: StoreMap
     after: Servers
     plan: Plan
-    """Which partitions (groups of keys) would move, and between which servers. A `Plan` normally lists keys, but here
-    it lists partition numbers, because the store moves whole partitions.
-    """
+    """Which partitions would move, and between which nodes. Its keys are partition numbers."""
 
     def __str__(self) -> str:
         return in_words(placement_of(self.before.nodes), placement_of(self.after), self.plan)
 
 
 class StoreAdmin:
-    """An admin client for a replicated key-value store. It can create, inspect and repair the store, and change its
-    servers. It is not thread-safe.
+    """An admin client for a store. It can create, inspect and repair the store, and change its nodes. It is not
+    thread-safe.
 
-    Pass either ``map``, a fixed list of the store's servers, or ``client``, a connection from which to load that list.
+    Pass either a fixed ``map``, or a ``client`` from whose engine to load it.
     """
 
     def __init__(self, client: Client | None, name: str, *, map: StoreMap | None = None) -> None:
@@ -79,16 +77,16 @@ class StoreAdmin:
         partitions: int = PARTITIONS,
         adopt: bool = False,
     ) -> StoreAdmin:
-        """Create a key-value store that keeps its data on the servers ``nodes``.
+        """Create a store that keeps its data on the servers ``nodes``.
 
         All of them must answer, and none may belong to another store. If the creation fails, you can try again, with
         the same servers or others.
 
-        The store's configuration is saved on the lock server that ``client`` is connected to.
+        The store map is saved on the engine of ``client``.
 
-        With ``adopt=True``, save the configuration of an existing store instead, and keep its data. Give the same
-        server names and settings as before. Use this to restore a lost configuration, move it to another lock server,
-        or replace a hard-coded server list.
+        With ``adopt=True``, save the map of an existing store instead, and keep its data. Give the same node names and
+        settings as before. Use this to restore a lost map, move it to another engine, or replace a hard-coded list of
+        nodes.
         """
         map = StoreMap(name, secrets.token_hex(8), servers_of(nodes), replicas, write, read, partitions)
         admin = cls(client, name)
@@ -133,7 +131,7 @@ class StoreAdmin:
 
     @property
     def map(self) -> StoreMap:
-        """The store's current `StoreMap`, which lists its servers and says which of them keep each key."""
+        """The store's current `StoreMap`, which lists its nodes and says which of them keep each key."""
         if self._client is None:
             assert self._map is not None
             return self._map
@@ -148,7 +146,7 @@ class StoreAdmin:
         drain: Iterable[str] = (),
         weights: Mapping[str, float] | None = None,
     ) -> PlannedChange:
-        """Return how a change of the store's servers would move the data, without making the change.
+        """Return how a change of the store's nodes would move the data, without making the change.
 
         Raise `Misuse` if the change is not possible.
         """
@@ -171,8 +169,8 @@ class StoreAdmin:
         effort: float = EFFORT,
         told: Callable[[ChangeProgress], object] | None = None,
     ) -> StoreMap:
-        """Add or remove servers of the key-value store as ``planned``, and move the data while the store stays in use.
-        Return the new configuration. Without ``planned``, resume an interrupted change.
+        """Add or remove nodes as ``planned``, and move the data while the store stays in use. Return the new map.
+        Without ``planned``, resume an interrupted change.
 
         ``effort`` throttles the data transfer: at 0.25, it runs a quarter of the time. ``told`` is a progress callback.
 
@@ -192,8 +190,8 @@ class StoreAdmin:
 
     @hide_variables
     def set_urls(self, urls: Mapping[str, str]) -> StoreMap:
-        """Change the URLs of some of the store's servers, and return the store's new configuration. ``urls`` maps the
-        names of servers to their new URLs.
+        """Change the URLs of some of the store's servers, and return the new map. ``urls`` maps the names of servers to
+        their new URLs.
 
         Use this if a server got a new address, DNS name or password. The servers keep their data, and clients follow
         the change. If a client has a hard-coded list of servers, you must update that list yourself. The new list is in
@@ -240,14 +238,14 @@ class StoreAdmin:
     def wait(
         self, timeout_s: float | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
     ) -> bool:
-        """Repair the key-value store until every server is up and has all its data. Return False if
-        ``timeout_s`` seconds pass first.
+        """Repair the store until every node is up and has all its data. Return False if ``timeout_s`` seconds pass
+        first.
 
-        Call this between the steps of a rolling restart. Once it returns True, any one server can safely be stopped.
-        It compares all nodes at least once, and finishes a comparison that is under way when the time is over.
+        Call this between the steps of a rolling restart. Once it returns True, any one node can safely be stopped. It
+        compares all nodes at least once, and finishes a comparison that is under way when the time is over.
 
-        While any server is not ready, ``told`` is called with ``{server name: reason}``, at the
-        start and after each change.
+        While any node is not ready, ``told`` is called with ``{node name: reason}``, at the start and after each
+        change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:
@@ -272,10 +270,10 @@ class StoreAdmin:
                     access.use_map(self.map)
 
     def status(self, *, passive: bool = False) -> StoreStatus:
-        """Return the status of the key-value store and of each of its servers.
+        """Return the status of the store and of each of its nodes.
 
-        By default, this call also fixes small problems. For example, it flags a server for repair if the server has
-        missed writes. Pass ``passive=True`` to make the call read-only.
+        By default, this call also fixes small problems. For example, it flags a node for repair if the node has missed
+        writes. Pass ``passive=True`` to make the call read-only.
         """
         map = self.map
         with self._connect(map, checks=not passive) as access:
@@ -284,12 +282,11 @@ class StoreAdmin:
         return status_of(maintainer, map, self._progress() if map.moving else None)
 
     def repair(self, *, accept_lost: bool = False) -> int:
-        """Compare the replicas of the key-value store, and copy missing data to the servers that lack it. Return how
-        many partitions (groups of keys) differed.
+        """Compare the replicas, and copy missing data to the nodes that lack it. Return how many partitions differed.
 
-        A server that has lost its data stays out of service while too few others are available to restore it.
-        ``accept_lost=True`` puts it back into service anyway, at the risk of losing acknowledged writes. A node
-        that was away for too long counts again too, so deleted keys may return.
+        A node that has lost its data stays out of service while too few others are available to restore it.
+        ``accept_lost=True`` puts it back into service anyway, at the risk of losing acknowledged writes. A node that
+        was away for too long counts again too, so deleted keys may return.
         """
         map = self.map
         with self._connect(map) as access:
@@ -316,8 +313,7 @@ class StoreAdmin:
 
     @contextmanager
     def _connect(self, map: StoreMap, *, checks: bool = True) -> Generator[RunningStore]:
-        """Connect to the servers of a store, and disconnect at the end of the ``with`` block."""
-        # Connecting normally runs a health check, which may write to the servers. Pass `checks=False` to skip it.
+        """Connect to the nodes. ``checks=False`` skips the first probe, which may write to them."""
         access = RunningStore(map, _OPTIONS, None, founds=False, checks=checks)
         try:
             yield access

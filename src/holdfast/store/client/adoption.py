@@ -1,15 +1,8 @@
-"""Rebuilds the configuration of an existing key-value store from its nodes (servers), without touching their data.
+"""Rebuilds the map of an existing store from its nodes, without touching their data: ``store create --adopt``.
 
-This is what ``holdfast store create --adopt`` does. A store's configuration is normally saved on a lock engine.
-Adoption saves it there anew, in three situations:
-
-- The saved configuration was lost.
-- The configuration should move to another engine.
-- The list of nodes was hard-coded in programs until now. Those programs keep working until the
-  store's nodes are changed.
-
-Each node remembers only the store's ID, the version number of the configuration, and its own name. The user has to
-supply the rest, which is then checked against the keys on the nodes.
+This saves a map that was lost, is to move to another engine, or was a list in code. Programs with such a list keep
+working until the nodes are changed. A node knows only the store's ID, the epoch and its own name. The user supplies the
+rest, which is checked against the keys on the nodes.
 """
 
 from __future__ import annotations
@@ -28,11 +21,10 @@ from .running import RunningStore
 
 
 async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
-    """Read an existing key-value store's ID and configuration version from its servers. Return a copy of the
-    user-supplied configuration ``map`` with these two values filled in.
+    """Return ``map`` with the store's ID and the epoch that its nodes have.
 
-    Raise `Misuse` if the servers belong to different stores, or if their data does not match the configuration. Raise
-    `Unavailable` if too few servers answer.
+    Raise `Misuse` if the nodes belong to different stores, or their data does not match the map. Raise `Unavailable` if
+    too few answer.
     """
     replies, silent = await access.execute(probe_all(map, settings=False))
     if len(silent) >= map.write:

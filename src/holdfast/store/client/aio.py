@@ -39,8 +39,8 @@ class ShardedStore(AsyncStoreBase):
 
     - For a fixed set of servers, pass a list of URLs as ``nodes``. To name the servers, pass a dict that maps names to
       URLs or `Server` objects. A URL points to a Redis or Valkey server, or to a file as ``sqlite:///…``.
-    - If the set can change, run ``holdfast store create`` first. It saves the list of servers on one of holdfast's lock
-      engines, such as etcd. Connect to that engine with `aio.connect`, and pass the client as ``nodes``. The
+    - If the set can change, run ``holdfast store create`` first. It saves the list of servers on an engine,
+      such as etcd. Connect to that engine with `aio.connect`, and pass the client as ``nodes``. The
       store reads the saved list, and follows changes to it.
 
     The options are:
@@ -93,8 +93,7 @@ class ShardedStore(AsyncStoreBase):
             fail_fast=fail_fast,
         )
         if isinstance(nodes, Client):
-            # Called only for its checks. It raises an error if `name` is invalid, or if the lock server cannot hold the
-            # key-value store's configuration.
+            # This raises if `name` is invalid, or the engine cannot keep the map.
             map_cell.turnstile_of(nodes.capabilities, name)
             super().__init__(name, None, nodes, options)
         else:
@@ -223,10 +222,8 @@ class ShardedStore(AsyncStoreBase):
         return self._scan(prefix_of(prefix))
 
     async def _open_for_scan(self) -> bulk.BulkAccess:
-        """Return the store's connections, for a scan of all keys.
-
-        With the option ``fail_fast``, first check that enough nodes answer, and raise `Unavailable` if not. The scan
-        would otherwise wait for each unreachable node in turn.
+        """With ``fail_fast``, raise `Unavailable` at once, so that the scan does not wait for each silent
+        node in turn.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         if running.options.fail_fast:
@@ -362,7 +359,6 @@ class ShardedStore(AsyncStoreBase):
 
 
 async def _run(running: AsyncRunningStore, operation: Callable[..., Operation[T]], *args: Any) -> T:
-    """Run one read or write on the key-value store, and return its result. The client's configured timeout applies."""
     if running.time.is_doubtful:
         await running.time.ask(running)
     link, until = running.link, monotonic() + running.options.within_s
@@ -370,12 +366,7 @@ async def _run(running: AsyncRunningStore, operation: Callable[..., Operation[T]
 
 
 async def _run_update(running: AsyncRunningStore, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-    """Run a read-modify-write ``operation`` on ``key``, and return its result. ``running`` holds the
-    connections to the store's servers.
-
-    Concurrent updates of one key would conflict and need retries. So tasks that update the same
-    key wait for each other here.
-    """
+    """Run an update of ``key``. Tasks that update the same key wait for each other, since they would conflict."""
     if running.time.is_doubtful:
         await running.time.ask(running)
     link, until = running.link, monotonic() + running.options.within_s

@@ -1,4 +1,4 @@
-"""Manages the connections of the asyncio `ShardedStore`: opens them on first use, handles forks, and closes them."""
+"""Opens and closes the connections of the asyncio `ShardedStore`, also across forks."""
 
 from __future__ import annotations
 
@@ -17,10 +17,7 @@ from .state import StoreOptions
 
 
 class AsyncStoreBase(pickling.OneInProcess):
-    """The base class of the asyncio `ShardedStore`. It opens and closes the connections to the store's servers."""
-
-    # Each event loop gets its own connections. `map` is the list of the store's nodes; if it is None, the list is
-    # fetched from the server that `client` is connected to.
+    """The base of the asyncio `ShardedStore`. Without a ``map``, it loads one through ``client``."""
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options
@@ -36,9 +33,7 @@ class AsyncStoreBase(pickling.OneInProcess):
         return self._opened
 
     async def _open(self) -> AsyncRunningStore:
-        """Return the running event loop's connections to the servers of the key-value store.
-        The first call opens them.
-        """
+        """Return the connections of the running event loop. The first call opens them."""
         forks.check()
         loop = asyncio.get_running_loop()
         async with self._opening.setdefault(loop, asyncio.Lock()):
@@ -63,8 +58,7 @@ class AsyncStoreBase(pickling.OneInProcess):
             return self._opened[loop]
 
     async def _close(self) -> None:
-        """Close this store's connections in every event loop that has used it."""
-        # Only the connections of the running event loop are awaited. Other event loops close theirs shortly afterwards.
+        """Close the connections of all event loops. Only those of the running loop are awaited."""
         forks.check()
         self._closed = True
         running = self._opened.pop(asyncio.get_running_loop(), None)
@@ -75,7 +69,6 @@ class AsyncStoreBase(pickling.OneInProcess):
             other.forget()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Make this store picklable. The copy in another process opens its own connections."""
         again = partial(_make, type(self), self._name, self._map, self._client, self._options)
         return pickling.reduce("store", again, self._closed)
 
@@ -93,8 +86,7 @@ def _make(
 
 _stores: weakref.WeakSet[AsyncStoreBase] = weakref.WeakSet()
 _all: weakref.WeakSet[AsyncRunningStore] = weakref.WeakSet()
-# A forked child keeps the connections that it inherited in this list. If they were garbage-collected, they would close
-# sockets that the parent still uses.
+# A forked child keeps what it inherited here: garbage collection would close sockets that the parent uses.
 _inherited: list[AsyncRunningStore] = []
 
 

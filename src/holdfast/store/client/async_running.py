@@ -1,4 +1,4 @@
-"""Holds the connections and background tasks that an asyncio client of the key-value store has in one event loop."""
+"""The connections and tasks of an asyncio store in one event loop."""
 
 from __future__ import annotations
 
@@ -28,10 +28,7 @@ log = get_logger("holdfast.store")
 
 
 class AsyncRunningStore(StoreClientState):
-    """The connections and background tasks that an asyncio client of the key-value store has in one event loop."""
-
-    # This object and its tasks hold no reference to the user's store object, so that the
-    # latter can be garbage-collected.
+    """A store's connections and tasks. They do not refer to the `ShardedStore`, so that it can be garbage-collected."""
 
     def __init__(self, map: StoreMap, options: StoreOptions, client: Client | None) -> None:
         super().__init__(map, options, asynchronous=True)
@@ -45,10 +42,7 @@ class AsyncRunningStore(StoreClientState):
         self._subscriber: AsyncInvalidationSubscriber | None = None
 
     async def begin(self) -> None:
-        """Check the servers of the key-value store, and start this client's background tasks, such as replica repair.
-
-        Raise `Misuse` if the client is configured with the wrong servers, for example those of another store.
-        """
+        """Probe the nodes, and start the background tasks. Raise `Misuse` if they are the wrong nodes."""
         try:
             await self._maintainer.begin()
         except HoldfastError as error:
@@ -68,9 +62,7 @@ class AsyncRunningStore(StoreClientState):
         self._tasks.append(asyncio.create_task(run, name=f"holdfast-store-{what}"))
 
     def _subscribe(self) -> None:
-        """Subscribe to invalidation messages from all Redis servers of the store, so that a locally cached value is
-        dropped when its key is written.
-        """
+        """Subscribe to the Redis nodes' invalidations, if there is a local cache."""
         if self.cache is not None and self.servers.targets:
             from ..transport.invalidation import AsyncInvalidationSubscriber
 
@@ -78,19 +70,13 @@ class AsyncRunningStore(StoreClientState):
             self._subscriber.start()
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Run one maintenance task, such as a health check of the Redis servers, and return its result.
-
-        ``operation`` is the task, written as a generator that yields the requests to send. The time limit is
-        10 seconds (`BACKGROUND_S`).
-        """
+        """Run an operation of the maintenance, within `BACKGROUND_S`."""
         return await self.link.run(operation, monotonic() + BACKGROUND_S)
 
     async def sleep(self, delay_s: float) -> None:
-        """Wait for ``delay_s`` seconds."""
         await asyncio.sleep(max(0.0, delay_s))
 
     async def refresh_map(self) -> None:
-        """Reload the configuration of the key-value store, to learn of added or removed servers."""
         if self._client is not None:
             self.use_map(await map_cell.load(self._client.session, self.map.name))
 
@@ -99,19 +85,13 @@ class AsyncRunningStore(StoreClientState):
         self._subscribe()
 
     async def _newer_map(self, epoch: int) -> StoreMap:
-        """Return this client's list of the store's servers, after reloading it if it is outdated.
-
-        It is outdated if its version is lower than ``epoch``, a version that a server has reported. If reloading
-        fails, the old list is returned.
-        """
+        """Return the map, after trying to reload it if it is older than ``epoch``."""
         if self.map.epoch < epoch:
             try:
                 await self.refresh_map()
             except HoldfastError as error:
                 log.info("store %s: the new list of its nodes cannot be loaded now: %s", self.map.name, error)
         return self.map
-
-    # The next two methods run as background tasks for as long as the store is open.
 
     async def _maintain(self) -> None:
         try:
@@ -139,7 +119,6 @@ class AsyncRunningStore(StoreClientState):
                 await watch.stop()
 
     async def close(self) -> None:
-        """End the background tasks, and close all connections."""
         self._maintainer.closing = True
         self._cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -148,11 +127,7 @@ class AsyncRunningStore(StoreClientState):
         await self.link.close()
 
     def forget(self) -> None:
-        """Cancel the background tasks of a key-value store client that cannot be closed
-        normally. Any thread may call this.
-
-        It is used when the client is garbage-collected while still open, or is closed from another event loop.
-        """
+        """Cancel the tasks, from any thread: the store was garbage-collected, or closed from another event loop."""
         self._maintainer.closing = True
         if not self._loop.is_closed():
             with contextlib.suppress(RuntimeError):
@@ -165,7 +140,7 @@ class AsyncRunningStore(StoreClientState):
             self._subscriber.cancel()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """Drop the connections that a forked child inherited, without disturbing the parent."""
         self.link.abandon()
         if self._subscriber is not None:
             self._subscriber.abandon()

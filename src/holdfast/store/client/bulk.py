@@ -1,6 +1,4 @@
-"""Bulk operations on the key-value store: listing, counting, exporting, restoring and deleting all its keys,
-one small batch at a time.
-"""
+"""Lists, counts, exports, restores and deletes all keys of a store, in small batches."""
 
 from __future__ import annotations
 
@@ -22,20 +20,16 @@ from .node_time import NodeTime
 from .scan import PAGE, KeyPage, KeyScan, ask
 
 STEP_S = 10.0
-"""The timeout, in seconds, for reading or writing one batch of keys in a bulk operation, such as an export."""
+"""The timeout for one batch."""
 
 TRIES, PAUSE_S = 10, 0.5
-"""How many times to try writing a batch of keys if too few servers answer, and the pause in seconds after the first
-try. The pause grows by that much with each try.
-"""
+"""How often a batch is tried if too few nodes answer, and by how much the pause grows with each try."""
 
 BATCH, BATCH_BYTES = 500, 1 << 20
 """How many values, and about how many bytes, are written at a time."""
 
 LATEST_MS = 2**52
-"""The latest expiry time that is stored, in milliseconds since 1970. Later times are reduced to this value, because
-Redis scripts calculate with doubles. It lies about 140,000 years in the future.
-"""
+"""The latest expiry time that is stored, since Redis scripts calculate with doubles. Later ones are reduced to it."""
 
 MILLISECONDS = (1e12, 4.2e12)
 """The times that are taken for a mistake: in milliseconds they lie in this century, in seconds 30,000 years ahead."""
@@ -59,21 +53,20 @@ class Restored(NamedTuple):
     """
 
     written: int = 0
-    # How many keys were not restored from the backup because they already had the same value.
+    # The keys that already had the same value.
     same: int = 0
-    # How many keys were not restored from the backup because their current, different value was kept.
+    # The keys whose current, different value was kept.
     kept: int = 0
-    # How many keys were not restored from the backup because they had already expired.
+    # The keys that had already expired.
     expired: int = 0
 
 
 def added(one: Restored, other: Restored) -> Restored:
-    """Add up two `Restored` results (counts of written and skipped values), field by field."""
     return Restored(*map(sum, zip(one, other, strict=True)))
 
 
 class BulkAccess(StoreAccess, Protocol):
-    """The interface that bulk operations, such as export and import, need from a client of the key-value store."""
+    """What bulk operations need from a client."""
 
     registers: RegisterProtocol
     time: NodeTime
@@ -81,12 +74,11 @@ class BulkAccess(StoreAccess, Protocol):
 
 
 async def next_page(store: BulkAccess, scan: KeyScan) -> KeyPage:
-    """Return the next page of keys in the store."""
     return await store.execute(scan.next_page())
 
 
 async def list_keys(store: BulkAccess, prefix: bytes) -> list[bytes]:
-    """Return all keys of the store that begin with ``prefix``, sorted."""
+    """Return the keys that begin with ``prefix``, sorted."""
     found: set[bytes] = set()
     scan = KeyScan(store, prefix)
     while not scan.done:
@@ -95,7 +87,6 @@ async def list_keys(store: BulkAccess, prefix: bytes) -> list[bytes]:
 
 
 async def count_keys(store: BulkAccess, prefix: bytes) -> int:
-    """Return how many keys of the store begin with ``prefix``."""
     counts: Counter[int] = Counter()
     scan = KeyScan(store, prefix)
     while not scan.done:
@@ -107,12 +98,7 @@ async def count_keys(store: BulkAccess, prefix: bytes) -> int:
 
 
 async def delete_all(store: BulkAccess) -> None:
-    """Delete every key of the store.
-
-    Each server is asked for its keys, and each key found is deleted on all its replicas. It does no harm if one server
-    cannot list its keys, since other replicas list the same ones. Raise `Unavailable` if too many servers are down to
-    be sure that every key was found.
-    """
+    """Delete each key that any node lists. Raise `Unavailable` if so many are silent that a key could be missed."""
     silent: list[Unavailable] = []
     for name in store.map.servers:
         cursor = None
@@ -135,9 +121,7 @@ async def delete_all(store: BulkAccess) -> None:
 
 
 class Export:
-    """An export in progress, which reads all keys that begin with ``prefix`` and their
-    values from a store, in batches.
-    """
+    """An export in progress."""
 
     def __init__(self, store: BulkAccess, prefix: bytes) -> None:
         self._store, self._scan = store, KeyScan(store, prefix)
@@ -146,11 +130,10 @@ class Export:
 
     @property
     def done(self) -> bool:
-        """Whether all keys to be exported have been read from the key-value store."""
         return self._scan.done and not self._keys
 
     async def next_items(self) -> list[StoredItem]:
-        """Read the next batch of keys and values to export from the key-value store. A batch may be empty."""
+        """Read the next batch, which may be empty."""
         store = self._store
         if not self._keys:
             self._keys = [key for _, key in (await next_page(store, self._scan)).keys]
@@ -173,9 +156,7 @@ def restorable(expires_at: float) -> float:
 
 
 async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored:
-    """Write previously exported keys and values into the store, in batches, and return how many were written and
-    skipped. ``rules`` says which existing values may be overwritten.
-    """
+    """Write exported items in batches. ``rules`` says which existing values may be overwritten."""
     if not isinstance(items, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"restore() takes the items that export() returned, as an iterable, not {shown(items)}")
     writer = _BatchWriter(store, rules)
@@ -185,10 +166,7 @@ async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored
 
 
 async def async_restore(store: BulkAccess, items: AsyncItems, rules: CopyRules) -> Restored:
-    """Write the ``items`` of an earlier export back into the store. They may come from an asynchronous iterator.
-
-    ``rules`` says which existing values may be overwritten.
-    """
+    """Do the same as `restore`, also for an asynchronous iterator."""
     if not isinstance(items, AsyncIterable):
         return await restore(store, items, rules)
     writer = _BatchWriter(store, rules)
@@ -198,8 +176,6 @@ async def async_restore(store: BulkAccess, items: AsyncItems, rules: CopyRules) 
 
 
 class _BatchWriter:
-    """A buffer that collects keys and values from a backup, and writes them to the key-value store in batches."""
-
     def __init__(self, store: BulkAccess, rules: CopyRules) -> None:
         self._store, self._rules = store, rules
         self._batch: dict[bytes, StoredItem] = {}
@@ -207,10 +183,7 @@ class _BatchWriter:
         self._total = Restored()
 
     async def add(self, given: object) -> None:
-        """Add one item from a backup to the current batch. Once the batch is full, write it to the key-value store.
-
-        Raise `Misuse` unless ``given`` consists of a valid key, value and expiry time.
-        """
+        """Add an item to the batch, and write the batch once it is full. Raise `Misuse` for a bad item."""
         item = _checked(given)
         self._batch[item.key] = item
         self._size += len(item.key) + len(item.value)
@@ -218,10 +191,7 @@ class _BatchWriter:
             await self.flush()
 
     async def flush(self) -> Restored:
-        """Write the buffered keys to the key-value store that is being restored from a backup.
-
-        Return how many keys have been written and skipped since the restore began.
-        """
+        """Write the batch, and return the counts since the restore began."""
         items, self._batch, self._size = self._batch.values(), {}, 0
         now_ms, node_ms = self._store.now_ms(), self._store.time.node_ms
         live = [
@@ -255,14 +225,10 @@ async def _copy_in(store: BulkAccess, copies: Sequence[tuple[bytes, bytes | None
 async def delete_copies(
     store: BulkAccess, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
 ) -> int:
-    """Delete the keys that ``store`` imported from a Redis server and that have since disappeared from that server.
-    Return how many were deleted.
+    """Delete the imported keys under ``prefix`` that their source no longer has, and return their number.
 
-    Only keys that start with ``prefix`` are considered. The function ``gone`` takes a batch of keys and returns
-    those that have disappeared. With ``dry``, keys are counted but not deleted.
+    ``gone`` picks them from a batch of keys. Keys that an application wrote stay. ``dry`` only counts.
     """
-    # Only keys that were imported from another database may be deleted here, so list just those (`copied=True`). Keys
-    # that an application wrote must stay.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)

@@ -1,6 +1,4 @@
-"""The checks behind `holdfast doctor --store`, which test whether the servers of a key-value store
-could lose acknowledged writes.
-"""
+"""The checks of ``holdfast doctor --store``: whether the nodes could lose acknowledged writes."""
 
 from __future__ import annotations
 
@@ -14,9 +12,7 @@ EVICTION, NODES, PERSISTENCE = "store eviction", "store nodes", "store persisten
 
 
 def judge(status: StoreStatus) -> list[Finding]:
-    """Return the findings of ``holdfast doctor --store``: the settings and states of the store's servers
-    that put its data at risk.
-    """
+    """Return the findings about the nodes' settings and states."""
     found = [*_eviction(status), *_nodes(status), *_persistence(status)]
     return [replace(finding, what=f"{finding.what} (store {status.map.name})") for finding in found]
 

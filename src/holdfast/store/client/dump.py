@@ -24,7 +24,6 @@ MOST_LINE_BYTES = 6 * (MOST_KEY_BYTES + MOST_VALUE_BYTES) + 1000
 
 
 def to_lines(items: Iterable[StoredItem]) -> Iterator[str]:
-    """Convert exported keys and values to lines of JSON."""
     yield json.dumps({_HEAD: LAYOUT})
     count = 0
     for key, value, expires_at in items:
@@ -37,9 +36,7 @@ def to_lines(items: Iterable[StoredItem]) -> Iterator[str]:
 
 
 def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
-    """Parse the lines of a file written by ``holdfast store export``, and yield its keys and values. Raise `Misuse` if
-    the file is malformed or truncated.
-    """
+    """Yield the items of an export. Raise `Misuse` if it is malformed or truncated."""
     count = 0
     total: int | None = None
     for number, line in enumerate(lines, 1):
@@ -82,9 +79,7 @@ def _check_layout(layout: object) -> None:
 
 
 def as_text(name: str, data: bytes) -> dict[str, str]:
-    """Return a dict for JSON output that maps ``name`` to ``data`` as text. If ``data`` is not valid UTF-8, it is
-    base64-encoded, and "64" is appended to the name.
-    """
+    """Return ``{name: data}`` as text, or in base64 under ``name`` + "64" if it is not UTF-8."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:

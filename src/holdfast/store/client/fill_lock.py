@@ -1,9 +1,9 @@
-"""A distributed lock that lets only one process compute a value that is missing from the key-value store.
+"""The lock that lets only one process compute a missing value.
 
-The lock only avoids duplicate work, so it is safe to compute the value without it. Callers
-skip the lock in three cases:
+The lock only avoids duplicate work, so it is safe to compute the value without it. Callers skip the lock in three
+cases:
 
-- The lock server is down. Only the first caller waits for that server to time out. After that, one caller makes a quick
+- The engine is down. Only the first caller waits for it. After that, one caller makes a quick
   attempt every `RETRY_S` seconds.
 - A caller has waited for the lock until its own timeout.
 - The lock holder fails to compute the value, and the lock passes to the next waiter. The other waiters see the new
@@ -33,23 +33,16 @@ if TYPE_CHECKING:
     from ...sync.lease import Lease
 
 REACH_S = 1.0
-"""How many seconds to wait for the lock server to answer. If it does not, the caller computes the missing cache value
-without a lock. Other callers then skip the lock for `RETRY_S` seconds.
-"""
+"""How long to wait for the engine. If it does not answer, callers skip the lock for `RETRY_S`."""
 
 RETRY_S = 10.0
 
 _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.WeakKeyDictionary()
-"""Maps each client whose lock server did not answer to the monotonic time at which to try that server again."""
+"""When to try each client's silent engine again."""
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return how many seconds to wait for the lock that guards computing a missing cache value. Normally this is
-    `REACH_S` or ``wait_s``, whichever is less.
-
-    While the lock server is down, return None to tell the caller to skip the lock. Every `RETRY_S` seconds, return 0
-    instead, so that one caller checks whether the server is back.
-    """
+    """Return how long to wait for the lock at first: None to skip it, or 0 to see whether the engine is back."""
     retry_at = _retry_at.get(client)
     if retry_at is None:
         return min(REACH_S, wait_s)
@@ -67,7 +60,7 @@ def _note(client: Client | AsyncClient, error: HoldfastError | None) -> None:
 
 
 class _Wait:
-    """The state of a caller that had a cache miss, and is waiting for another process to compute the value."""
+    """One caller's wait for another process to compute the value."""
 
     def __init__(self, first_wait_s: float, wait_s: float) -> None:
         self._until = monotonic() + wait_s
@@ -75,11 +68,7 @@ class _Wait:
         self.timeout_s = first_wait_s
 
     def goes_on(self, queue: Snapshot) -> bool:
-        """After a cache miss, return whether to keep waiting while another process computes the value under a lock.
-
-        Call this after each failed attempt to get that lock. ``queue`` shows who holds it now. Stop waiting on timeout,
-        or if the holder has changed, since the previous holder probably failed.
-        """
+        """Return False after the timeout, or if the holder has changed, since the previous one probably failed."""
         now = monotonic()
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):
@@ -95,17 +84,12 @@ def _is_callers(lock: Any, session: Session) -> bool:
 
 
 def _lock_name(store: str, key: Key) -> str:
-    """Return the name of the lock that lets only one process compute the value of ``key`` after a cache miss."""
     return f"store:{store}:fill:{xxh64(key_of(key), 0):016x}"
 
 
 @contextlib.contextmanager
 def fill_lock(client: Client | None, store: str, key: Key, wait_s: float) -> Generator[None]:
-    """Hold a distributed lock while the ``with`` block computes the missing value of ``key`` in the store named
-    ``store``, so that only one process computes it.
-    """
-    # The body of the `with` statement runs without the lock if `client` is None, if the lock server does not answer, or
-    # if the lock cannot be acquired within `wait_s` seconds.
+    """Hold the lock of ``key``. The block runs without it if there is no client, no answer, or ``wait_s`` passes."""
     lease = None if client is None else _acquire(client, _lock_name(store, key), wait_s)
     try:
         yield
@@ -136,12 +120,7 @@ def _acquire(client: Client, name: str, wait_s: float) -> Lease | None:
 
 @contextlib.asynccontextmanager
 async def async_fill_lock(client: AsyncClient | None, store: str, key: Key, wait_s: float) -> AsyncGenerator[None]:
-    """Hold a distributed lock during an ``async with`` block, so that only one process computes the value of
-    ``key`` after a cache miss.
-
-    The block runs without the lock if ``client`` is None, if the lock server does not answer, or after
-    waiting ``wait_s`` seconds.
-    """
+    """Do the same as `fill_lock`, for asyncio."""
     lease = None if client is None else await _async_acquire(client, _lock_name(store, key), wait_s)
     try:
         yield

@@ -1,6 +1,4 @@
-"""Copies the keys of a Redis server into holdfast's replicated key-value store, and checks the result. Applications can
-keep using both during the copy.
-"""
+"""Copies the keys of a Redis server into a store, while applications use both."""
 
 from __future__ import annotations
 
@@ -14,12 +12,10 @@ from .redis_source import OWN, RedisSource
 from .scan import KeyScan
 
 MOST_ROUNDS = 4
-"""The maximum number of passes that an import makes over a Redis server's keys. Without a limit, it would never finish
-while applications keep changing them.
-"""
+"""The limit of passes over the keys, since applications may keep changing them."""
 
 NAMED = 3
-"""How many example keys an import's report shows for each reason why keys were skipped."""
+"""How many keys the report names for each reason to skip keys."""
 
 
 class ImportProgress(NamedTuple):
@@ -31,8 +27,7 @@ class ImportProgress(NamedTuple):
 
 
 class ImportReport(NamedTuple):
-    """The result of copying a live Redis server's keys into holdfast's key-value store. The copy takes several passes,
-    because keys may change meanwhile.
+    """The result of an import, which takes several passes.
 
     - ``first``, ``last``: the counts of the first and final pass. If ``last.written`` is not 0,
       values were still changing.
@@ -47,7 +42,7 @@ class ImportReport(NamedTuple):
 
     @property
     def complete(self) -> bool:
-        """Whether the import is complete, meaning that all keys of the source Redis server are now in the store."""
+        """Whether all keys of the source are now in the store."""
         return not self.last.written and self.left_out.keys() <= {OWN}
 
 
@@ -61,12 +56,10 @@ def import_redis(
     told: Callable[[ImportProgress], object] = lambda progress: None,
     confirm: Callable[[int, int], bool] | None = None,
 ) -> ImportReport:
-    """Copy all string keys of the Redis server ``source`` into the key-value store ``store``, with their expiry times.
+    """Copy all string keys of the Redis server ``source`` into ``store``, with their expiry times.
 
     The import makes repeated passes over all keys, until a pass finds no more changes or the limit on passes is
     reached. If it is interrupted, you can start it again, and it copies only what is missing.
-
-    The keyword arguments are:
 
     - ``replace``: also overwrite values that the store's own clients have written.
     - ``delete``: delete keys from an earlier import if the Redis server no longer has them.

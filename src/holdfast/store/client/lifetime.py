@@ -1,6 +1,4 @@
-"""Manages the connections of the synchronous `ShardedStore`: opens them on first use, handles forks, and closes
-them when the process exits.
-"""
+"""Opens and closes the connections of the blocking `ShardedStore`, also across forks and at exit."""
 
 from __future__ import annotations
 
@@ -21,11 +19,7 @@ from .state import StoreOptions
 
 
 class StoreBase(pickling.OneInProcess):
-    """The base class of the synchronous (non-async) `ShardedStore`. It opens and closes the
-    connections to the store's servers, which all threads share.
-    """
-
-    # `map` lists the servers of the key-value store. If it is None, the list is loaded through `client`.
+    """The base of the blocking `ShardedStore`. Without a ``map``, it loads one through ``client``."""
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options
@@ -63,7 +57,6 @@ class StoreBase(pickling.OneInProcess):
             return self._opened
 
     def _close(self) -> None:
-        """Close the store's connections. Later use of the store raises `Misuse`."""
         forks.check()
         with self._opening:
             self._closed = True
@@ -72,7 +65,6 @@ class StoreBase(pickling.OneInProcess):
             running.close()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Make this store picklable. The copy in another process opens its own connections."""
         again = partial(_make, type(self), self._name, self._map, self._client, self._options)
         return pickling.reduce("store", again, self._closed)
 
@@ -90,8 +82,7 @@ def _make(
 
 _stores: weakref.WeakSet[StoreBase] = weakref.WeakSet()
 _all: weakref.WeakSet[RunningStore] = weakref.WeakSet()
-# In a forked child, this list keeps the parent's store objects from being garbage-collected, which would close sockets
-# that the parent still uses.
+# A forked child keeps what it inherited here: garbage collection would close sockets that the parent uses.
 _inherited: list[RunningStore] = []
 
 

@@ -1,6 +1,4 @@
-"""Changes the URL of a server in the key-value store. This is needed when a server keeps its data, but gets a new
-address, host name or password.
-"""
+"""Changes the URL of a node that keeps its data, but gets a new address or password."""
 
 from __future__ import annotations
 
@@ -21,11 +19,7 @@ from .running import RunningStore
 
 
 class CheckedServer(NamedTuple):
-    """The result of testing a new URL for a server of the key-value store.
-
-    ``marker`` is the status record read from that server. ``moved`` says whether the host, port or file path differs
-    from the old URL's. ``restarted`` says whether the server has restarted since it wrote that record.
-    """
+    """The server at a new URL: its marker, and whether its address differs or it restarted since it wrote that."""
 
     marker: NodeMarker
     moved: bool
@@ -33,13 +27,10 @@ class CheckedServer(NamedTuple):
 
 
 async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -> dict[str, CheckedServer]:
-    """Check the new URLs of some servers before they are saved in the key-value store's configuration. Return a
-    `CheckedServer` for each server name.
+    """Check the new URLs in ``changed`` against the old ``map``.
 
-    ``changed`` has the servers with their new URLs, and ``map`` is the old configuration.
-
-    Raise `Unavailable` if a server does not answer. Raise `Misuse` if a new URL leads to an empty or wrong server. Also
-    raise it if a different server still runs at the old URL, because clients could then write to both.
+    Raise `Unavailable` if a server does not answer, and `Misuse` if it is empty or the wrong one. Also raise `Misuse`
+    if another server still runs at the old URL, because clients could then write to both.
     """
     moved = {name for name, server in changed.items() if address(server.url) != address(map.servers[name].url)}
     before = await _running_servers(access, map, moved)
@@ -62,18 +53,11 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
 
 
 async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[str, CheckedServer]) -> None:
-    """Announce the key-value store's new configuration, ``map``, to all its servers after
-    some server URLs were changed.
-
-    A server that was moved to another address may have missed writes during the move. If so, flag it for repair.
-    ``checked``, the result of `check_servers`, says which servers were moved.
-    """
+    """Announce the new ``map`` to all nodes, and mark those that have moved as behind."""
     access.use_map(map)
-    # Tell every server that the configuration has a new version, so that it can alert clients that use the old one. An
-    # empty write does this, because every write carries the version in `map.origin`.
+    # An empty write tells a node the new epoch.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # An operator may have moved a server by copying its data to a new machine. That copy would lack the latest writes,
-    # so mark the server as needing repair.
+    # A node that was moved by copying its data may lack the latest writes.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)

@@ -1,6 +1,4 @@
-"""Reads the keys of type string from a live Redis server, so that they can be imported into
-holdfast's key-value store.
-"""
+"""Reads the string keys of a live Redis server, for an import."""
 
 from __future__ import annotations
 
@@ -21,21 +19,16 @@ from ..node.packing import literal_pattern
 from .bulk import StoredItem, restorable
 
 PAGE = 500
-"""The approximate number of keys to fetch from the source Redis server in one request."""
 
 TIMEOUT_S, TRIES, PAUSE_S = 10.0, 5, 0.1
-"""The timeout for a request to Redis, the number of tries, and the pause after the first try. Times are in seconds. The
-pause grows by that much with each try.
-"""
+"""The timeout of a request, the number of tries, and by how much the pause grows with each try."""
 
 
 OWN = "of holdfast itself"
-"""The reason that an import from Redis reports when it skips holdfast's own internal keys, such as those of locks."""
+"""The reason that an import reports for skipping holdfast's own keys."""
 
 
 class SourcePage(NamedTuple):
-    """One page of the keys on a Redis server."""
-
     items: list[StoredItem]
     left_out: list[tuple[bytes, str]]
 
@@ -52,11 +45,9 @@ class RedisSource:
 
     @property
     def where(self) -> str:
-        """The address of the Redis server."""
         return self._target.where
 
     def size(self) -> int:
-        """Return the number of keys on the Redis server."""
         (count,) = self._ask([pack("DBSIZE")])
         return int(count)
 
@@ -79,15 +70,13 @@ class RedisSource:
                 return
 
     def missing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return those of ``keys`` that have no string value on the Redis server, because they no longer
-        exist or have another type.
-        """
+        """Return the keys that no longer exist, or have another type than string."""
         kinds = self._ask([pack("TYPE", key) for key in keys])
         return [key for key, kind in zip(keys, kinds, strict=True) if kind != b"string"]
 
     def unread(self) -> list[str]:
-        """Return warnings about keys that an import from this Redis server will miss. An import covers only one
-        database, and only one node of a Redis Cluster.
+        """Return warnings about keys that the import misses: those of other databases, and of a cluster's other
+        primaries.
         """
         try:
             info = b"".join(self._ask([pack("INFO", "keyspace"), pack("INFO", "cluster")])).decode()
@@ -106,16 +95,11 @@ class RedisSource:
         return places
 
     def close(self) -> None:
-        """Close the connection to the Redis server."""
         if self._connection is not None:
             self._connection.close()
 
     def _read(self, keys: Sequence[bytes], page: SourcePage) -> int:
-        """Read the values of ``keys`` from the Redis server, and append them to ``page.items``. Return
-        their total size in bytes.
-
-        Unsupported keys, such as lists or oversized values, go into ``page.left_out`` with the reason.
-        """
+        """Add ``keys`` to the page's items, or with a reason to those left out. Return the size of their values."""
         page.left_out.extend((key, OWN) for key in keys if key.startswith(CHANNELS.encode()))
         keys = [key for key in keys if not key.startswith(CHANNELS.encode())]
         replies = self._ask([command for key in keys for command in (pack("PTTL", key), pack("GET", key))])
@@ -138,7 +122,6 @@ class RedisSource:
         return size
 
     def _ask(self, commands: Sequence[bytes]) -> list[Any]:
-        """Send commands to the Redis server, and return the replies."""
         if not commands:
             return []
         tries = 0

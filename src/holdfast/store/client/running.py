@@ -1,4 +1,4 @@
-"""Holds the connections and background threads that a synchronous client of the key-value store has in one process."""
+"""The connections and threads of a blocking store in one process."""
 
 from __future__ import annotations
 
@@ -33,10 +33,9 @@ END_S = 1.0
 
 
 class RunningStore(StoreClientState):
-    """The connections and background threads that a synchronous client of the key-value store has in one process."""
-
-    # This object and its threads hold no reference to the user's store object, so that the
-    # latter can be garbage-collected.
+    """A store's connections and threads. They do not refer to the `ShardedStore`, so that it can be
+    garbage-collected.
+    """
 
     def __init__(
         self,
@@ -47,9 +46,7 @@ class RunningStore(StoreClientState):
         founds: bool = True,
         checks: bool = True,
     ) -> None:
-        """Connect to the servers of the key-value store whose configuration is ``map``."""
-        # If `founds` is true, this client may initialize a new store on empty servers. If `checks` is true, it checks
-        # the servers at startup, and may write to them to fix small problems.
+        """With ``founds``, it may found a store on empty servers. With ``checks``, it probes them, and may write."""
         super().__init__(map, options, asynchronous=False)
         self.link = StoreLink(self.servers, self._newer_map)
         self.flights = SingleFlight()
@@ -71,11 +68,7 @@ class RunningStore(StoreClientState):
             self._start_thread("map", lambda: self._follow_map(watch))
 
     def _check_nodes(self) -> None:
-        """Probe all servers of the key-value store when this client connects. Also make quick fixes, such as flagging a
-        server for repair if it has missed writes.
-
-        Raise `Misuse` if the client is configured with the wrong servers, for example those of another store.
-        """
+        """Probe the nodes, and make quick fixes. Raise `Misuse` if they are the wrong nodes."""
         try:
             drive(self._maintainer.begin())
         except HoldfastError as error:
@@ -92,9 +85,7 @@ class RunningStore(StoreClientState):
         self._threads.append(thread)
 
     def _subscribe(self) -> None:
-        """Subscribe to the store's Redis servers for notifications of changed keys, so that stale values can be removed
-        from this process's cache.
-        """
+        """Subscribe to the Redis nodes' invalidations, if there is a local cache."""
         if self.cache is not None and self.servers.targets:
             from ..transport.invalidation import InvalidationSubscriber
 
@@ -102,14 +93,12 @@ class RunningStore(StoreClientState):
             self._subscriber.start()
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Send the requests of ``operation``, such as a health check, to the servers of the key-value store. Return its
-        result. The timeout for background work applies.
-        """
+        """Run an operation of the maintenance, within `BACKGROUND_S`."""
         try:
             return self.link.run(operation, monotonic() + BACKGROUND_S)
         except Misuse as error:
             if self._closing.is_set():
-                # The store is being closed, so its connections were closed during the operation. That is not a misuse.
+                # The connections were closed during the operation, which is no misuse.
                 raise Unavailable(str(error)) from None
             raise
 
@@ -119,7 +108,6 @@ class RunningStore(StoreClientState):
         self._closing.wait(max(0.0, delay_s))
 
     async def refresh_map(self) -> None:
-        """Load the latest list of the store's servers."""
         if self._client is not None:
             self.use_map(await map_cell.load(self._client.session, self.map.name))
 
@@ -128,11 +116,7 @@ class RunningStore(StoreClientState):
         self._subscribe()
 
     def _newer_map(self, epoch: int) -> StoreMap:
-        """Return the store map (the list of the store's servers), reloading it first if its
-        version is below ``epoch``.
-        """
-        # A server has reported that the list of servers is now at version `epoch`. If our copy is older, try to reload
-        # it, but keep the old copy if that fails.
+        """Return the map, after trying to reload it if it is older than ``epoch``."""
         if self.map.epoch < epoch:
             try:
                 drive(self.refresh_map())
@@ -174,18 +158,16 @@ class RunningStore(StoreClientState):
             self.link.close()
 
     def close(self) -> None:
-        """End the background threads, and close all connections."""
         self._stop()
         self.link.close()
         for thread in (*self._threads, *(self._subscriber.threads.values() if self._subscriber is not None else ())):
             thread.join(END_S)
 
     def forget(self) -> None:
-        """Stop the background threads and close the connections, because the user's store object was
-        garbage-collected without being closed.
+        """Stop the threads of a store that was garbage-collected.
+
+        This can run in any thread, even one that holds a lock of this object. So the threads close the connections.
         """
-        # The garbage collector can call this in any thread, even one that holds one of this object's locks. So closing
-        # the connections is left to the background threads, which do it as they exit.
         self._discarded = True
         self._stop()
         if not self._threads:
@@ -200,7 +182,7 @@ class RunningStore(StoreClientState):
             self._subscriber.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """Drop the connections that a forked child inherited, without disturbing the parent."""
         self.link.abandon()
         if self._subscriber is not None:
             self._subscriber.abandon()

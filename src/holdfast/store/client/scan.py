@@ -1,11 +1,10 @@
-"""Lists the keys of the replicated store page by page, while the store is in use.
+"""Lists the keys of a store page by page, while the store is in use.
 
-Keys are grouped into partitions, and each partition is kept on several nodes. An acknowledged write may have reached
-only some of these. The scan therefore reads enough nodes of each partition to see every such write. If too few are
-available, it fails, unless the store is set up as a cache.
+The scan reads enough nodes of each partition to see every acknowledged write. If too few are available, it fails,
+unless the store is set up as a cache.
 
-The nodes are scanned one after the other. To report each key only once, the scan also looks up each page's keys
-on the nodes still to come:
+The nodes are scanned one after the other. To report each key only once, the scan also looks up each page's keys on the
+nodes still to come:
 
 - If they all have the same version, the key is skipped for now. The last node reports it.
 - If the versions differ, the newest one decides right away whether the key exists. The scan remembers the key, and
@@ -33,48 +32,34 @@ from ..maintenance.sending import NoAnswer, checked, send_all
 from ..protocol.background import StoreClient, begin_run
 
 PAGE = 500
-"""The approximate number of keys that a scan reads from a server in one request. Redis needs about a
-millisecond for such a page.
-"""
+"""About how many keys one request reads. Redis needs about a millisecond for them."""
 
 
 class KeyPage(NamedTuple):
-    """One page of the keys in a store."""
-
     keys: list[RecordKey]
     again: frozenset[int] = frozenset()
 
 
 class KeyScan:
-    """A scan of all keys in a store that begin with a prefix."""
-
-    # If `copied` is true, the scan finds only keys whose values were imported into the store and have not been
-    # changed by a client since.
+    """A scan of the keys with a prefix. With ``copied``, it finds only imported values that no client has changed."""
 
     def __init__(self, context: StoreClient, prefix: bytes, *, copied: bool = False) -> None:
         self._context, self._prefix, self._copied = context, prefix, copied
         self._map = context.map
         self._failed: dict[str, Exception] = {}
-        # The servers whose keys have yet to be listed. Each comes with the numbers of the partitions
-        # (groups of keys) to list from it.
+        # The nodes still to scan, each with the partitions to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        # Listing all keys visits several replicas of each key. The keys in this set are skipped from now on, so
-        # that none is listed twice.
         self._witnesses: dict[str, int] = {}  # as in `QuorumPoll`, for the present page
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
     @property
     def done(self) -> bool:
-        """Whether the scan has read all keys."""
         return not self._reads
 
     def next_page(self) -> Operation[KeyPage]:
-        """Fetch the next page of keys from the replicated key-value store. The page may be empty.
-
-        Raise `Unavailable` if so many servers are down that some keys could be missed.
-        """
+        """Fetch the next page, which may be empty. Raise `Unavailable` if keys could be missed."""
         name, partitions = self._reads[0]
         self._witnesses.clear()
         try:
@@ -90,8 +75,7 @@ class KeyScan:
         except NodeFailed as error:
             return KeyPage([], self._fail(error))
         if self._context.map is not self._map:
-            # Servers were added or removed while these keys were being listed. Some keys may have moved off this server
-            # before it answered, so discard its answer and read again.
+            # The map has changed, so keys may have moved off this node before it answered.
             return KeyPage([], self._moved_away())
         self._cursor = page.cursor
         if not page.cursor:
@@ -99,12 +83,7 @@ class KeyScan:
         return KeyPage(self._listed(found, later))
 
     def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
-        """Return which of the keys in ``found`` a scan should report. Leave out deleted keys,
-        expired keys and duplicates.
-
-        The scan visits the servers one by one. ``found`` has records from the current server. ``later`` has the same
-        keys' records from the servers still to come.
-        """
+        """Return the keys to report from this node's records, given those of the nodes still to come."""
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
             newest = head
@@ -162,7 +141,6 @@ class KeyScan:
         return self._again(moved) if moved else moved
 
     def _read(self, name: str) -> Operation[ScanReply]:
-        """Fetch the next page of this key scan from the server called ``name``."""
         answers = yield from ask({name: (ScanRecords(self._cursor, PAGE, prefix=self._prefix), ReadRecords(()))})
         page, reply = self._replies(name, answers[name])
         epoch = self._epoch(name, reply)
@@ -173,11 +151,7 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Check which of the keys in ``found`` also exist on the servers that this scan has yet to visit. Return a dict
-        from each key to its metadata on each of those servers.
-
-        The scan uses the result to avoid listing a key once per replica.
-        """
+        """Return the headers that the nodes still to come have for these keys."""
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:
             keys = [key for key in found if key.partition in partitions]
@@ -230,11 +204,9 @@ class KeyScan:
 
 
 def ask(requests: NodeRequests) -> Operation[dict[str, Any]]:
-    """Send read requests to several of the store's servers, and return the answers by server. A request that fails is
-    retried once, unless it timed out.
+    """Send reads to several nodes. One that fails without a timeout is retried once: its connection may have been
+    closed.
     """
-    # One retry is worthwhile because the failure may only mean that the server closed the connection, either while it
-    # was idle or while it was being opened.
     answers = yield from send_all(requests)
     broken = {
         name: requests[name]
@@ -246,7 +218,7 @@ def ask(requests: NodeRequests) -> Operation[dict[str, Any]]:
 
 
 class NodeFailed(Unavailable):
-    """Raised if a server of the store cannot be read."""
+    """Raised if a node of the store cannot be read."""
 
     def __init__(self, node: str, why: str) -> None:
         super().__init__(why)

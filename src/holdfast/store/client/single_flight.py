@@ -1,7 +1,7 @@
-"""Lets only one thread or task compute a value that is missing from the key-value store, while the others wait for it.
+"""Lets only one thread or task compute a missing value, while the others wait.
 
-This only avoids duplicate work, and is no strict guarantee. A caller that has waited long enough computes the value as
-well. The module `fill_lock` does the same across processes.
+This only avoids duplicate work: a caller that has waited long enough computes the value too. `fill_lock` does the same
+across processes.
 """
 
 from __future__ import annotations
@@ -19,17 +19,10 @@ L = TypeVar("L")
 
 
 RECHECK_S = 10.0
-"""While one caller computes a missing cache value, others wait for it. At this interval, in seconds, they check
-whether a computation has failed.
-
-After a failure, they stop waiting and compute the value themselves. Without the check, each might wait for its turn,
-only to fail in the same way.
-"""
+"""How often waiters look whether a computation has failed. They then stop waiting, so as not to fail one by one."""
 
 
 class _KeyLock(Generic[L]):
-    """A per-key lock that lets only one thread or task at a time compute a value that is missing from the store."""
-
     def __init__(self, lock: L) -> None:
         self.lock = lock
         self.users = 0
@@ -37,17 +30,12 @@ class _KeyLock(Generic[L]):
 
 
 class _KeyLocks(Generic[L]):
-    """A set of in-process locks, one for each cache key, so that only one thread or task at a
-    time computes a missing value.
-    """
+    """In-process locks by key, each kept while it has users."""
 
     def __init__(self) -> None:
         self._locks: dict[bytes, _KeyLock[L]] = {}
 
     def checkout(self, key: bytes, new: type[L]) -> _KeyLock[L]:
-        """Return the in-process lock that guards computing the value of ``key``, and increment its reference count. If
-        the key has no lock yet, create one by calling ``new``.
-        """
         found = self._locks.get(key)
         if found is None:
             found = self._locks[key] = _KeyLock(new())
@@ -55,7 +43,6 @@ class _KeyLocks(Generic[L]):
         return found
 
     def checkin(self, key: bytes) -> None:
-        """Give up this thread's reference to the lock for ``key``, and delete the lock if no other thread uses it."""
         found = self._locks[key]
         found.users -= 1
         if not found.users:
@@ -72,10 +59,7 @@ class SingleFlight:
 
     @contextlib.contextmanager
     def enter(self, key: Key, wait_s: float) -> Generator[None]:
-        """Return a context manager that lets only one thread at a time compute the value of ``key`` after a cache miss.
-
-        Other threads wait to enter the ``with`` block, for at most ``wait_s`` seconds.
-        """
+        """Hold the lock of ``key``. The block runs without it after ``wait_s``, or after another thread's failure."""
         data = key_of(key)
         with self._guard:
             found = self._locks.checkout(data, threading.RLock)
@@ -84,8 +68,6 @@ class SingleFlight:
             while not acquired:
                 left_s = until - monotonic()
                 acquired = found.lock.acquire(timeout=min(max(0.0, left_s), RECHECK_S))
-                # After a cache miss, threads wait in line while one of them computes the value. If that thread fails or
-                # takes too long, stop waiting. The caller then computes the value itself.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield
@@ -107,11 +89,7 @@ class AsyncSingleFlight:
 
     @contextlib.asynccontextmanager
     async def enter(self, key: Key, wait_s: float) -> AsyncGenerator[None]:
-        """Return an async context manager that lets only one task at a time compute the value of
-        ``key`` after a cache miss.
-
-        Other tasks wait to enter the block, for at most ``wait_s`` seconds.
-        """
+        """Hold the lock of ``key``. The block runs without it after ``wait_s``, or after another task's failure."""
         data = key_of(key)
         found = self._locks.checkout(data, asyncio.Lock)
         acquired, failures, until = False, found.failures, monotonic() + wait_s
@@ -121,8 +99,6 @@ class AsyncSingleFlight:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(min(left_s, RECHECK_S)):
                         acquired = await found.lock.acquire()
-                # After a cache miss, tasks wait in line while one of them computes the value. If that task fails or
-                # takes too long, stop waiting. The caller then computes the value itself.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield

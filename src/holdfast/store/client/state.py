@@ -1,7 +1,4 @@
-"""The state of a client of the key-value store: the list of servers, their health, and cached values.
-
-The synchronous and asyncio clients share this code, and each adds its own connections.
-"""
+"""The state that the blocking and the asyncio store share."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ BACKGROUND_S = 10.0
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class StoreOptions:
-    """The options of a key-value store's client, such as its timeouts. Raises `Misuse` for a bad value."""
+    """The options of `ShardedStore`. Raises `Misuse` for a bad value."""
 
     within_s: float
     spread: bool
@@ -51,9 +48,7 @@ DEFAULTS = StoreOptions(within_s=2.0, spread=False, max_ejected=0.5, try_s=MOST_
 
 
 class StoreClientState:
-    """The list of a store's servers, their health, and the cached values, as one client knows them."""
-
-    # This class has no connections to the servers. Its blocking and asyncio subclasses add them.
+    """The map, the nodes' health and the cached values, as one client knows them. Subclasses add the connections."""
 
     def __init__(self, map: StoreMap, options: StoreOptions, *, asynchronous: bool) -> None:
         self.options = options
@@ -80,30 +75,20 @@ class StoreClientState:
 
     @property
     def map(self) -> StoreMap:
-        """The store's configuration as this client last saw it: the list of servers, and
-        which keys each of them keeps.
-        """
         return self.registers.map
 
     def now(self) -> float:
-        """Return the monotonic time in seconds."""
         return monotonic()
 
     def now_ms(self) -> int:
-        """Return the current time in milliseconds since 1970, corrected for the offset between this machine's
-        clock and the servers' clocks.
-        """
+        """Return the nodes' Unix time."""
         return self.time.now_ms()
 
     def random(self) -> float:
-        """Return a random number from 0 to 1."""
         return chance.random()
 
     def use_map(self, map: StoreMap) -> None:
-        """Switch this client to ``map``, a newer configuration of the key-value store.
-
-        Raise `Misuse` if the configuration belongs to a different store.
-        """
+        """Switch to ``map`` unless it is older. Raise `Misuse` if it belongs to another store."""
         present = self.registers.map
         if map.store != present.store:
             raise Misuse(
@@ -117,25 +102,14 @@ class StoreClientState:
                 self.cache.clear()
 
     def add_servers(self, servers: Servers) -> None:
-        """Let this client connect to ``servers`` before they are added to the key-value store's configuration, for
-        example to check them. This lasts until the client loads a new configuration.
-        """
+        """Allow connections to ``servers`` that are not in the map, until the next map is used."""
         self.servers.update({**self.map.servers, **servers})
 
     def learn_time(self, times_ms: Mapping[str, int], took_s: float) -> None:
-        """Update the estimated offset between this machine's clock and the clocks of the store's servers.
-
-        ``times_ms`` maps each server to the time that it has just reported, in a request that took ``took_s`` seconds.
-        """
         self.time.learn(times_ms, took_s, self.map.servers)
 
     def check(self, diagnosis: Diagnosis) -> None:
-        """Raise `Misuse` if the store seems to be configured with the wrong servers. ``diagnosis`` is
-        the result of probing them.
-
-        The error is raised only if no server is ready to serve the store's data, and at least one is unsuitable. For
-        example, a server is unsuitable if it belongs to another store.
-        """
+        """Raise `Misuse` if no node counts and at least one is unusable, such as a node of another store."""
         if diagnosis.unusable and not any(map(counts, diagnosis.markers.values())):
             names: dict[str, list[str]] = {}
             for name, why in diagnosis.unusable.items():

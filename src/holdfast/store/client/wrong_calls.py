@@ -1,7 +1,4 @@
-"""Helpful errors for users who call `ShardedStore` as if it were redis-py, a memcached client or a dict.
-
-For example, they may write ``ex=60``, ``time=60`` or ``store["k"]``. Each error says what to write instead.
-"""
+"""Errors that say what to write instead, for users who call `ShardedStore` like redis-py, memcached or a dict."""
 
 from __future__ import annotations
 
@@ -36,9 +33,7 @@ ARGUMENTS = {
     ),
     "name": "the first argument is key",
 }
-"""Hints for error messages, keyed by argument names that other libraries such as redis-py use. Each hint says what to
-write in holdfast instead.
-"""
+"""Hints by the argument names of other libraries."""
 
 OPTIONS = {
     **dict.fromkeys(
@@ -51,9 +46,7 @@ OPTIONS = {
     ),
     "decode_responses": "values are always bytes",
 }
-"""Hints for error messages, keyed by constructor options that other libraries such as redis-py use. Each hint says what
-to do with `ShardedStore` instead.
-"""
+"""Hints by the constructor options of other libraries."""
 
 METHODS = {
     "setex": "use set(key, value, ttl_s=seconds)",
@@ -92,9 +85,7 @@ METHODS = {
         ),
     ),
 }
-"""Hints for error messages, keyed by method names that other libraries such as redis-py use. Each hint says what to
-call on `ShardedStore` instead.
-"""
+"""Hints by the method names of other libraries."""
 
 _SYNTAX = {
     "__getitem__": ("store[key]", "get(key)"),
@@ -107,26 +98,18 @@ _SYNTAX = {
 
 
 class NoSuchMethod(Misuse, AttributeError):
-    """Raised when a method of another library, such as redis-py, is called on holdfast's key-value
-    store, which has no such method.
-
-    It is also an `AttributeError`, so that ``hasattr`` returns False.
-    """
+    """Raised for a method of another library. It is an `AttributeError`, so that ``hasattr`` returns False."""
 
 
 def explained(kind: C) -> C:
-    """Decorate the class ``kind`` so that calling one of its public methods with the wrong arguments raises `Misuse`,
-    with an example of a correct call.
-    """
+    """Make the public methods of ``kind`` raise `Misuse`, with the right call, for wrong arguments."""
     for name, method in list(vars(kind).items()):
         if name == "__init__":
-            # The arguments of `__init__` may include URLs with passwords. `hide_variables` keeps
-            # them out of crash reports.
+            # Its arguments may include URLs with passwords.
             setattr(kind, name, hide_variables(_explained(method)))
         elif inspect.isfunction(method) and not name.startswith("_"):
             setattr(kind, name, _explained(method))
-    # Make dict syntax such as `store[key]`, and method names from other libraries, raise an error that shows the
-    # correct call. These stubs are added at run time to hide them from type checkers.
+    # These are added at run time, to hide them from type checkers.
     for name, (written, right) in _SYNTAX.items():
         setattr(kind, name, _refusal(name, f"a store is not a dict: instead of {written} use {right}"))
     kind.__bool__ = _is_true
@@ -160,9 +143,7 @@ def _explained(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _explain(method: Callable[..., Any], args: tuple[Any, ...], options: dict[str, Any]) -> None:
-    """Check that ``method`` can be called with ``args`` and the keyword arguments ``options``. If not, raise `Misuse`
-    with hints and the method's correct signature.
-    """
+    """Raise `Misuse` with hints and the signature, if the arguments do not fit ``method``."""
     signature = inspect.signature(method)
     try:
         signature.bind(*args, **options)
@@ -197,9 +178,7 @@ def _refusal(name: str, text: str) -> Callable[..., NoReturn]:
 
 
 def _is_true(self: Any) -> bool:
-    """Return True. This serves as the key-value store's ``__bool__``, so that ``if store:`` does not fall
-    back to counting all keys.
-    """
+    """Keep ``if store:`` from falling back to ``__len__``, which raises."""
     return True
 
 

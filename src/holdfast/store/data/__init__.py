@@ -1,3 +1,1 @@
-"""The data types of the replicated key-value store: its list of servers, its stored values, the requests that clients
-send, and a client-side cache.
-"""
+"""The data types of a store: its map, records and requests, and the local cache."""

@@ -20,11 +20,9 @@ class NodeBeat(NamedTuple):
     """The run ID of the node's server. Another ID reveals a restart, during which the node may have missed writes."""
 
     def pack(self) -> bytes:
-        """Return the bytes that a node stores."""
         return f"{self.at_ms} {self.incarnation} {self.process}".encode()
 
 
 def unpack(data: bytes) -> NodeBeat:
-    """Parse the result of `NodeBeat.pack`."""
     at_ms, incarnation, process = data.decode().split(" ")
     return NodeBeat(int(at_ms), incarnation, process)

@@ -1,10 +1,10 @@
-"""A client-side cache for values read from the replicated key-value store. This module does no I/O.
+"""The local cache of values that were read from a store. No I/O.
 
 Each Redis server notifies the client when a key is written there (client tracking in broadcasting mode). The client
 then drops the cached value.
 
 A write may reach only some of a key's replicas. So a key is cached only if the client listens to enough replicas to
-hear of every acknowledged write. For example, if a write needs 2 of 3 replicas, the client must listen to at least 2.
+hear of every acknowledged write.
 
 A cached value is therefore stale only until the notification arrives. In case a connection dies unnoticed, each value
 is also dropped after a maximum age, ``most_s`` seconds.
@@ -22,25 +22,18 @@ from .map import StoreMap
 from .record import Record
 
 CHANNEL = "__redis__:invalidate"
-"""The pub/sub channel on which Redis tells clients that a key has changed."""
 
 
 class CachedValue(NamedTuple):
-    """A value from the store in this process's local cache, with the time until which it may be used
-    without asking the servers again.
-    """
-
     value: bytes
     until: float
-    """When this cached copy becomes too old to use, in seconds on the monotonic clock."""
+    """When this copy becomes too old, on the monotonic clock."""
     expires_ms: int
     """When the value itself expires, in milliseconds since 1970; 0 for never."""
 
 
 class ValueCache:
-    """An in-process cache of values read from the replicated key-value store. All threads of a client share it."""
-
-    # Each value is kept for up to `most_s` seconds.
+    """Up to ``most`` values, each for up to ``most_s``. All threads of a client share the cache."""
 
     def __init__(self, most: int, most_s: float, now: Callable[[], float]) -> None:
         if not is_whole(most) or most < 1:
@@ -50,28 +43,22 @@ class ValueCache:
         self._most, self._most_s, self._now = most, most_s, now
         self._values: dict[bytes, CachedValue] = {}
         self._reads: dict[bytes, object] = {}
-        self._reporting: set[str] = set()  # the servers that currently send cache invalidation messages
-        self._lock = threading.RLock()  # a signal handler may use the store, so the lock must be reentrant
+        self._reporting: set[str] = set()  # the nodes that send invalidations now
+        self._lock = threading.RLock()  # reentrant, since a signal handler may use the store
 
     def get(self, key: bytes, now_ms: int) -> bytes | None:
-        """Return the cached value of a key, or None if there is none."""
         cached = self._values.get(key)
         if cached is None or cached.until <= self._now() or 0 < cached.expires_ms <= now_ms:
             return None
         return cached.value
 
     def begin_read(self, map: StoreMap, key: bytes) -> object | None:
-        """Note that ``key`` is about to be read from the servers. Return a ticket, an opaque
-        object to pass to `end_read`.
-
-        The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
-        Return None instead of a ticket if the value must not be cached at all.
+        """Return a ticket for `end_read`, which a write of the key makes invalid. Return None if it must not
+        be cached.
         """
-        # A key normally has just one set of replicas. While the store is being rebalanced, it may have a second set,
-        # which ends up in `others`.
         (names, *others) = map.sets(map.partition(key))
-        # Cache the key only if every write to it will reach a replica that notifies this client. That is not guaranteed
-        # during rebalancing, or if the other replicas can form a write quorum by themselves.
+        # Every write has to reach a node that reports it. That is not sure while the partition moves, or if the other
+        # nodes are a write quorum.
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
         ticket = object()
@@ -80,14 +67,8 @@ class ValueCache:
         return ticket
 
     def end_read(self, key: bytes, ticket: object, record: Record | None) -> None:
-        """Finish a read of ``key`` from the servers: cache the value in ``record``, unless the key was written
-        while the read was in progress.
-
-        ``ticket`` is the object that `begin_read` returned for this read. ``record`` is None if the read failed.
-        """
+        """Cache the value, unless the key was written since `begin_read`. ``record`` is None if the read failed."""
         with self._lock:
-            # `_reads` tracks the reads in progress, and a write to a key removes its entry. If this read's entry is
-            # gone, its result may be stale, so do not cache it.
             if self._reads.get(key) is not ticket:
                 return
             del self._reads[key]
@@ -100,39 +81,27 @@ class ValueCache:
                 del self._values[next(iter(self._values))]
 
     def drop(self, keys: Iterable[bytes]) -> None:
-        """Invalidate the locally cached values of ``keys``, because these keys have been written."""
-        # Also forget any reads of these keys that are in progress, so that their possibly
-        # outdated results are not cached.
+        """Forget the values of keys that were written, and the reads of them that are in progress."""
         with self._lock:
             for key in keys:
                 self._values.pop(key, None)
                 self._reads.pop(key, None)
 
     def clear(self) -> None:
-        """Remove all values from the cache."""
         with self._lock:
             self._values.clear()
             self._reads.clear()
 
     def subscribed(self, name: str) -> None:
-        """Record that the Redis server ``name`` now notifies this client of changed keys, so that their
-        cached values can be dropped.
-        """
         self._reporting.add(name)
 
     def unsubscribed(self, name: str) -> None:
-        """Clear this client-side cache, because the Redis server ``name`` has stopped sending invalidation messages.
-        Cached values could otherwise go stale unnoticed.
-        """
+        """Clear the cache, because a node has stopped sending invalidations."""
         self._reporting.discard(name)
         self.clear()
 
     def receive(self, reply: Any, prefix: bytes) -> None:
-        """Handle an invalidation message from a Redis server: remove the keys that it reports
-        as changed from this cache.
-
-        ``reply`` is the message. Redis keys that do not start with ``prefix`` are ignored.
-        """
+        """Drop the keys that an invalidation message names, if they begin with ``prefix``."""
         if not _is_list(reply) or reply[0] != b"message":
             return
         keys: list[bytes] | None = reply[2]

@@ -1,14 +1,8 @@
-"""Defines `StoreMap`, which lists the nodes (servers) of a key-value store and says which of them keep each
-key. This module does no I/O.
+"""`StoreMap`. No I/O.
 
-Keys are hashed into a fixed number of partitions. Each partition ranks the nodes by rendezvous hashing, and is stored
-on the top ``replicas`` of them.
-
-Adding or removing a node makes some partitions move. While a partition moves, every read and write needs two quorums:
-one of its old nodes, and one of its new nodes. Once it has been copied, only the new nodes count.
-
-Two fields track such a change. ``after`` is the future list of nodes. ``done`` holds the
-partitions that have been copied.
+Keys are hashed into a fixed number of partitions. Each partition ranks the nodes by rendezvous hashing, and is kept on
+the top ``replicas`` of them. While a partition moves, every read and write needs a quorum of its old nodes and one of
+its new nodes. Once it is ``done``, only the new nodes count.
 """
 
 from __future__ import annotations
@@ -31,9 +25,7 @@ from .requests import RequestOrigin
 LAYOUT = 1
 PARTITIONS = 1024
 MOST_PARTITIONS = 65_536
-"""The maximum number of partitions in a store. Servers store a partition's number as four hex
-digits, so no more would fit.
-"""
+"""Nodes store a partition's number as four hex digits."""
 
 SCHEMES = ("redis", "rediss", "valkey", "valkeys", "unix", "sqlite")
 
@@ -61,23 +53,21 @@ Servers = Mapping[str, Server]
 """The nodes of a store, by name."""
 
 Sets = tuple[tuple[str, ...], ...]
-"""The names of the servers that store a partition of the keys. Normally this holds one group of names. While the
-partition is being moved, it holds two: the old servers and the new ones.
-"""
+"""The nodes that keep a partition: one set, or the old and the new one while it moves."""
 
 _Placed = dict[int, tuple[Sets, tuple[str, ...]]]
 
 
 @dataclass(frozen=True)
 class StoreMap:
-    """The configuration of a replicated key-value store: its servers, and which of them keep each key.
+    """The configuration of a store: its nodes, and which of them keep each key.
 
     - ``store``: the store's unique ID.
-    - ``replicas``: how many servers keep each key.
+    - ``replicas``: how many nodes keep each key.
     - ``write``, ``read``: the quorum sizes for writes and reads.
-    - ``epoch``: a version number that rises whenever the list of servers changes.
-    - ``after``: the future list of servers, while data is being migrated to it.
-    - ``done``: the partitions (groups of keys) that have already been migrated.
+    - ``epoch``: a version number that rises whenever the list of nodes changes.
+    - ``after``: the future list of nodes, while data is being migrated to it.
+    - ``done``: the partitions that have already been migrated.
     """
 
     name: str
@@ -91,16 +81,14 @@ class StoreMap:
     after: Servers | None = None
     done: frozenset[int] = frozenset()
     in_cell: bool = field(default=False, repr=False, compare=False)
-    """True if this list of servers is saved on a lock engine, where it can be updated. False if
-    it was given in the program.
-    """
+    """True if the map is saved on an engine, where it can be updated. False if it was given in the program."""
     strict: bool = field(init=False, repr=False, compare=False)
     """Whether the quorums overlap, so that no read returns an outdated value.
 
     A store without this guarantee is suitable only as a cache.
     """
     origin: RequestOrigin = field(init=False, repr=False, compare=False)
-    """The store's ID and the version of its server list. Clients send both with their requests."""
+    """The store's ID and the epoch, which clients send with their requests."""
     _placed: _Placed = field(default_factory=_Placed, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -141,9 +129,9 @@ class StoreMap:
         read: int = 2,
         partitions: int = PARTITIONS,
     ) -> Self:
-        """Return the configuration of a key-value store with a fixed list of servers.
+        """Return the map of a store with a fixed list of nodes.
 
-        All clients of the store must pass the same arguments. A hash of these serves as the store's ID, and servers
+        All clients of the store must pass the same arguments. A hash of these serves as the store's ID, and nodes
         refuse clients with a different ID.
         """
         servers = servers_of(nodes)
@@ -153,9 +141,7 @@ class StoreMap:
 
     @property
     def is_static(self) -> bool:
-        """Whether the key-value store's list of servers is hard-coded in the application. If not, clients load the list
-        from a central place, and it can be changed.
-        """
+        """Whether the nodes are a list in code. If not, clients load the map from an engine, and it can be changed."""
         return self.store.startswith(_STATIC) and not self.in_cell
 
     def command(self, verb: str, *options: str) -> str:
@@ -172,7 +158,7 @@ class StoreMap:
 
     @property
     def moving(self) -> bool:
-        """Whether the key-value store is migrating data because servers are being added or removed."""
+        """Whether data is being moved because nodes are added or removed."""
         return self.after is not None
 
     @property
@@ -187,21 +173,14 @@ class StoreMap:
     @property
     def covering(self) -> int:
         """How many of a key's replicas must be read to be sure of seeing every acknowledged write."""
-        # A write is acknowledged once `self.write` replicas have it. So at most `self.replicas - self.write` lack it,
-        # and reading one more is enough.
         return self.replicas - self.write + 1
 
     def sets(self, partition: int) -> Sets:
-        """Return the servers that keep the keys of ``partition``, as one or two sets.
-
-        Normally there is one set. While the partition is being moved, there are two: its old servers and its new ones.
-        """
+        """Return the nodes that keep ``partition``: one set, or the old and the new one while it moves."""
         return (self._placed.get(partition) or self._place(partition))[0]
 
     def spares(self, partition: int) -> tuple[str, ...]:
-        """Return the fallback servers for ``partition``, which hold its writes while its
-        regular servers are unavailable.
-        """
+        """Return the nodes that keep hints for ``partition`` while its own nodes are unavailable."""
         return (self._placed.get(partition) or self._place(partition))[1]
 
     def _place(self, partition: int) -> tuple[Sets, tuple[str, ...]]:
@@ -224,14 +203,9 @@ class StoreMap:
             self.__dict__["_made"] = made = (old, old if self.after is None else placement_of(self.after))
             return made
 
-    # Adding or removing servers takes several steps. Each of the following methods returns a copy of this
-    # `StoreMap` for one such step.
-
     def begun(self, after: Servers) -> StoreMap:
-        """Return a copy of this store configuration that marks the start of a data migration. ``after`` is the new list
-        of servers, and the copy holds both lists.
-
-        Raise `Misuse` if an earlier migration is not complete yet.
+        """Return the map that begins a change to the nodes ``after``. Raise `Misuse` if another change is not
+        complete.
         """
         if self.after is not None:
             finish = self.command("apply")
@@ -242,24 +216,18 @@ class StoreMap:
         return replace(self, epoch=self.epoch + 1, after=after)
 
     def with_done(self, partitions: Iterable[int]) -> StoreMap:
-        """Return a copy of this store configuration that records progress in a data migration: ``partitions`` have been
-        copied to their new servers.
-        """
+        """Return a copy in which ``partitions`` have been copied to their new nodes."""
         return replace(self, done=self.done.union(partitions))
 
     def finished(self) -> StoreMap:
-        """Return the configuration that the key-value store will have once its current data migration is complete. If
-        no data is migrating, return this configuration.
-        """
+        """Return the map after the present change of nodes, or this map if there is none."""
         if self.after is None:
             return self
         return replace(self, epoch=self.epoch + 1, nodes=self.after, after=None, done=frozenset())
 
     def with_urls(self, urls: Mapping[str, str]) -> StoreMap:
-        """Return a copy of this store configuration with new URLs for some servers. ``urls`` maps
-        their names to the new URLs.
-
-        The servers keep their names, so no data has to move. Raise `Misuse` if a name is unknown.
+        """Return a copy with new URLs, by the names of nodes. No data has to move. Raise `Misuse` if a name
+        is unknown.
         """
         if unknown := urls.keys() - self.servers.keys():
             raise Misuse(f"there is no node {min(unknown)!r} in this store; its nodes are {', '.join(self.servers)}")
@@ -269,14 +237,13 @@ class StoreMap:
                 name: Server(urls.get(name, server.url), server.weight, server.zone) for name, server in servers.items()
             }
 
-        # A higher version number (`epoch`) tells other clients to reload the list of servers. They cannot reload a list
-        # that is hard-coded in the application, so such a list keeps its number.
+        # A higher epoch tells clients to reload the map, which they cannot do with a list in code.
         epoch = self.epoch if self.is_static else self.epoch + 1
         after = None if self.after is None else changed(self.after)
         return replace(self, epoch=epoch, nodes=changed(self.nodes), after=after)
 
     def to_bytes(self) -> bytes:
-        """Return the list of the store's servers as JSON."""
+        """Return the map as JSON."""
         data: dict[str, Any] = {
             "layout": LAYOUT,
             **{field: getattr(self, field) for field in _PLAIN},
@@ -290,10 +257,7 @@ class StoreMap:
     @classmethod
     @hide_variables
     def from_bytes(cls, value: bytes) -> StoreMap:
-        """Parse the JSON text of a store's list of servers.
-
-        Raise `Misuse` if it is invalid, or from a newer release.
-        """
+        """Parse the result of `to_bytes`. Raise `Misuse` if it is invalid, or from a newer release."""
         try:
             data = json.loads(value)
             if is_whole(data["layout"]) and data["layout"] > LAYOUT:
@@ -344,17 +308,17 @@ def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, S
 
 
 def placement_of(servers: Servers) -> Rendezvous:
-    """Return the rendezvous hashing object that decides which of ``servers`` keep which keys.
-    Servers with weight 0 get none.
-    """
+    """Return the placement of partitions on the servers whose weight is not 0."""
     return Rendezvous(
         {name: Node(server.weight, server.zone) for name, server in servers.items() if server.weight != 0}
     )
 
 
 def address(url: object) -> tuple[str, ...]:
-    """Return the host and port in a node's URL, or the path of its file or socket. Raise `Misuse` for any other URL."""
-    # The Redis database number is ignored. All databases of one server fail together, so they count as the same node.
+    """Return the host and port in a node's URL, or the path of its file or socket.
+
+    Raise `Misuse` for any other URL. The Redis database number is ignored, since a server's databases fail together.
+    """
     if not isinstance(url, str):
         raise Misuse(f"a node's URL must be text, not {type(url).__name__}")
     scheme = url.partition("://")[0]

@@ -1,22 +1,18 @@
-"""The record that a server of the replicated store keeps for each key, and the rules for accepting a write. No I/O.
+"""The record that a node keeps for each key, and the rules for accepting a write. No I/O.
 
 The Redis scripts in `node` follow the same rules and read the same bytes.
 
-Every write has a version, a `WriteStamp`, and the highest version wins. A version is three
-numbers, compared in this order:
+Every write has a `WriteStamp`, and the highest one wins. Its three numbers are compared in this order:
 
-- The fencing token of the writer's lock. A writer without a lock reuses the highest token that it has seen for the key.
+- The token of the writer's lock. A writer without a lock reuses the highest token that it has seen for the key.
 - A counter. It is at least the nodes' time in microseconds, so it also rises after the key's record was purged.
 - A writer ID, which breaks ties.
 
 There is one exception, `outlives`, since a writer cannot know the token of a record that its nodes have purged.
 
-A record may also have a minimum version, called its *fence*. The server refuses writes below it. For example, a
-compare-and-set raises the fence when it reads the key. Older writes then cannot slip in before it writes the new value.
-A read with a fencing token also raises the fence.
-
-The fence is never removed, so a refused write is refused again when it is retried. Without the fence, the retry would
-only find a newer value. The client would wrongly conclude that its write had succeeded and then been overwritten.
+A node refuses writes below a record's fence, which `cas` and reads with a token raise. The fence is never removed, so a
+refused write is refused again when it is retried. Without the fence, the retry would only find a newer value. The
+client would wrongly conclude that its write had succeeded and then been overwritten.
 """
 
 from __future__ import annotations
@@ -29,20 +25,17 @@ from ...errors import Misuse, other_layout
 
 LAYOUT = 1
 
-# The header of a stored record. It has a byte for the storage format, a byte of flags, the three numbers of the value's
-# `WriteStamp`, and the expiry time in ms.
+# A record's header: the layout, flags, the three numbers of the stamp, and the expiry time in ms.
 _HEAD = struct.Struct(">BB4Q")
 _FENCE = struct.Struct(">3Q")
 _DELETED, _FENCED = 1, 2
 _PLAIN = bytes([LAYOUT, 0])
 
 HEAD_BYTES = _HEAD.size + _FENCE.size
-"""The maximum size in bytes of a stored record's header. Reading this much gives all fields except the value."""
+"""Reading this much of a record gives all fields except the value."""
 
 GRACE_MS = 3_600_000
-"""How long servers keep tombstones and expired records, in milliseconds. This gives every replica time to learn of a
-deletion, so that an old copy cannot bring the key back.
-"""
+"""How long nodes keep tombstones and expired records, so that every replica can learn of a deletion."""
 
 HELD_MS = 30 * 24 * 3_600_000
 """For how long after its grace a tombstone waits for a repair to purge it. Time alone must not purge it, since hours in
@@ -56,21 +49,16 @@ SMALL_BYTES = 192
 """The size up to which an expired record stays whole until its node is full. Listing it would cost what it frees."""
 
 MOST = 2**53 - 1
-"""The upper limit for each number in a write's version. Redis Lua scripts use doubles, which cannot
-hold larger integers exactly.
-"""
+"""The limit for each number of a stamp, since Redis scripts calculate with doubles."""
 
 COPY_WRITERS = 2**16
-"""The number of writer IDs that are reserved for imported values. A writer ID is a random number in each value's
-version. An ID below this limit means that the value was imported, not written by a client.
-
-Clients of holdfast's first release do not know about the reserved IDs. The range is small, so that those clients rarely
-pick a reserved ID by chance.
+"""Writer IDs below this mark imported values. The range is small, because clients of the first release do not know of
+it, and may pick such an ID by chance.
 """
 
 
 class WriteStamp(NamedTuple):
-    """A version number of a value in the store. Later writes to the same key have greater ones."""
+    """The place of a write among the writes of its key. Later ones have greater stamps."""
 
     token: int
     counter: int
@@ -83,9 +71,7 @@ class WriteStamp(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether this version number was assigned by a bulk import, such as restoring a backup, rather than
-        by an application's write.
-        """
+        """Whether an import or a restore wrote this, and not an application."""
         return self.writer < COPY_WRITERS
 
 
@@ -93,60 +79,37 @@ NONE = WriteStamp(0, 0, 0)
 
 
 def client_writer(random: float) -> int:
-    """Return a writer ID for an application's write, given a ``random`` number from 0 to 1. Among concurrent writes of
-    a key, the highest ID wins.
-
-    IDs below `COPY_WRITERS` are never returned, because bulk imports use those.
-    """
+    """Return the writer ID of a client, for a ``random`` number from 0 to 1."""
     return COPY_WRITERS + int(random * (MOST - COPY_WRITERS))
 
 
 def copy_writer(random: float) -> int:
-    """Return a writer ID for copying data into the store, for example from a backup. ``random``,
-    from 0 to 1, selects the ID.
-
-    These IDs are lower than those of ordinary clients. If two writes of a key tie, the copy therefore loses.
-    """
+    """Return the writer ID of an import. It is below those of clients, so that a copy loses a tie."""
     return int(random * COPY_WRITERS)
 
 
 class Record(NamedTuple):
-    """What a server of the key-value store keeps for one key: the value, its version, and its expiry time.
-
-    The record may also set a minimum version for future writes of the key, in the field ``fence``.
-    """
+    """What a node keeps for one key."""
 
     stamp: WriteStamp
-    """The version of the value. A key that was never written has the all-zero version, `NONE`."""
+    """`NONE` if the key was never written."""
     value: bytes | None
-    """The key's value, or None if the key was deleted or never written. It may be truncated if the read asked
-    only for the record's header.
-    """
+    """None if the key was deleted or never written. It may be truncated if only the header was read."""
     expires_ms: int = 0
-    """When the value expires, in milliseconds since 1970; 0 for never.
-
-    In a tombstone, this is the time of the deletion instead. All servers purge the tombstone a
-    fixed period after that time.
-    """
+    """When the value expires, in Unix time; 0 for never. In a tombstone, this is the time of the deletion."""
     fence: WriteStamp = NONE
 
     @property
     def highest(self) -> WriteStamp:
-        """The version number that the next write of this key has to exceed.
-
-        It is the stored value's version, or the version promised to a Paxos proposer (``fence``), whichever is higher.
-        """
+        """The stamp that the next write of this key has to exceed."""
         return max(self.stamp, self.fence)
 
     def value_at(self, now_ms: int) -> bytes | None:
-        """Return this record's value as of the time ``now_ms``, or None if the value was
-        deleted or has expired by then.
-        """
+        """Return the value, or None if it was deleted or has expired by ``now_ms``."""
         return None if self.expires_ms and self.expires_ms <= now_ms else self.value
 
     def without_value(self) -> Record:
-        """Return a copy of this record of a key, with its value replaced by empty bytes."""
-        # A tombstone (the record of a deleted key) is returned unchanged.
+        """Return a copy with empty bytes for the value. A tombstone stays one."""
         return self if self.value is None else self._replace(value=b"")
 
     def kept_until_ms(self, now_ms: int, compared_ms: int) -> int:
@@ -154,8 +117,7 @@ class Record(NamedTuple):
 
         A node that nobody repairs does not wait for a repair, or it would fill up with tombstones.
         """
-        # Keep expired values and tombstones for a grace period. Never start that period in the past, because
-        # `expires_ms` may come from a client whose clock is behind.
+        # The grace never starts in the past, because `expires_ms` may come from a client whose clock is behind.
         if not self.expires_ms and self.value is not None:
             return 0
         is_held = self.expires_ms > 0 and now_ms - compared_ms <= GRACE_MS // 2
@@ -171,36 +133,27 @@ class Record(NamedTuple):
         return self.expires_ms + max(0, min(GRACE_MS, ahead_ms)) + FREED_AFTER_MS
 
     def is_overdue(self, now_ms: int) -> bool:
-        """Return whether this record expired at least `GRACE_MS` before ``now_ms``, so that
-        the servers may delete it.
-        """
+        """Return whether the record ended at least a grace ago, so that it may be purged."""
         return 0 < self.expires_ms <= now_ms - GRACE_MS
 
     def pack(self) -> bytes:
-        """Serialize this record (a key's value, version stamp and expiry time) to the bytes that a server stores."""
         flags = (_DELETED if self.value is None else 0) | (_FENCED if self.fence != NONE else 0)
         head = _HEAD.pack(LAYOUT, flags, *self.stamp, self.expires_ms)
         return b"".join((head, _FENCE.pack(*self.fence) if flags & _FENCED else b"", self.value or b""))
 
 
 class RecordKey(NamedTuple):
-    """A key of the key-value store, together with the number of the partition that it hashes to."""
-
     partition: int
     key: bytes
 
 
 def stored_key(key: RecordKey) -> bytes:
-    """Encode ``key`` for storage in the key-value store, as in ``002a:name``. The hex prefix is the number of the
-    partition that the key hashes to.
-    """
+    """Encode a key with its partition in hex, as in ``002a:name``."""
     return b"%04x:%b" % key
 
 
 def record_key(stored: bytes) -> RecordKey:
-    """Split a stored key into its partition number and the user's key. For example,
-    ``002a:name`` gives 0x2a and ``name``.
-    """
+    """Decode the result of `stored_key`."""
     if stored[4:5] != b":":
         raise Misuse(
             f"cannot read the key {stored[:40]!r} on a node of the store: another release of holdfast stored "
@@ -214,11 +167,7 @@ ABSENT = Record(NONE, None)
 
 
 def unpack(data: bytes | None) -> Record:
-    """Parse the bytes that a server of the key-value store keeps for one key: the value, its
-    version and its expiry time.
-
-    Raise `Misuse` if the format is unknown.
-    """
+    """Parse a record. Raise `Misuse` if its layout is unknown."""
     if not data:
         return ABSENT
     if data[0] != LAYOUT:
@@ -235,9 +184,7 @@ _NEVER = bytes(8)
 
 
 def unpack_value(data: bytes | None, now_ms: int) -> bytes | None:
-    """Extract the value from ``data``, a serialized record of the key-value store. Return None if there is no value, or
-    if it has expired by the time ``now_ms``.
-    """
+    """Return the value of a packed record, or None if it has none at ``now_ms``."""
     if not data:
         return None
     if data.startswith(_PLAIN) and data.startswith(_NEVER, 26):
@@ -246,9 +193,6 @@ def unpack_value(data: bytes | None, now_ms: int) -> bytes | None:
 
 
 def raise_other_layout(data: bytes) -> NoReturn:
-    """Raise `Misuse` to report that the stored record ``data`` is in the incompatible format of
-    another release of holdfast.
-    """
     raise other_layout("a record", data[0], LAYOUT)
 
 
@@ -276,36 +220,20 @@ def newest_of(records: Iterable[Record]) -> Record:
 
 
 def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteStamp:
-    """Return the version that the next write of a key has to exceed. ``records`` are the key's
-    copies on several replicas.
-
-    The result is the highest version that any replica has stored or reserved. It is never lower than ``least``.
-    """
+    """Return the stamp that the next write has to exceed, given the key's records on several nodes."""
     return max(least, *[record.highest for record in records])
 
 
 KEPT = "kept"
-"""The outcome of a write that the server has stored. A repeat of the same write gets this outcome too."""
+"""The outcome of a write that the node has stored, also when it is repeated."""
 NEWER = "newer"
-"""The outcome of a write that arrived after a newer write of the same key. The server keeps the newer value. The late
-write still counts as successful, as if it had been stored and then overwritten.
-"""
+"""The outcome of a write that came after a newer one. It counts as stored and then overwritten."""
 FENCED = "fenced"
-"""The outcome of a refused write: its version is below the minimum that the server has promised to enforce for the key.
-The minimum never goes down, so sending the same write again cannot help.
-"""
+"""The outcome of a write below the fence. Sending it again cannot help."""
 
 
 def accept(stored: Record, new: Record) -> tuple[str, Record]:
-    """Decide whether a server of the key-value store accepts the write ``new``, given its current record
-    ``stored`` for the same key.
-
-    Return the reply, and the record that the server must keep. The reply is one of:
-
-    - `KEPT`: the write is stored.
-    - `FENCED`: the write is refused. A client has set a minimum version for this key, and the write is below it.
-    - `NEWER`: the write is allowed, but the server already has a newer value and keeps that.
-    """
+    """Decide on a write. Return `KEPT`, `FENCED` or `NEWER`, and the record that the node must keep."""
     if new.stamp == stored.stamp:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
@@ -316,13 +244,9 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
 
 
 def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
-    """Handle the prepare phase of Paxos for one key on one server: decide whether the server can promise to reject all
-    future writes with a version lower than ``fence``. ``stored`` is the server's current record of the key.
-
-    Return the answer, and the record that the server must keep. The answer is `KEPT` for yes and `FENCED` for no.
-    """
+    """Decide on raising the fence (Paxos's prepare). Return `KEPT` or `FENCED`, and the record to keep."""
     if fence == stored.fence and stored.stamp <= fence:
-        # This repeats a Paxos prepare request that the server has already granted, so grant it again.
+        # The request is a repetition.
         return KEPT, stored
     if fence <= stored.highest:
         return FENCED, stored

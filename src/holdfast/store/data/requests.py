@@ -1,7 +1,4 @@
-"""The messages between a client of the replicated store and the store's servers: requests and their replies. No I/O.
-
-A `Round` is a batch of requests that is sent to several servers at once. The package `node` executes them.
-"""
+"""The requests to a store's nodes, and their replies. The package `node` executes them. No I/O."""
 
 from __future__ import annotations
 
@@ -23,42 +20,32 @@ class RequestOrigin(NamedTuple):
 
 
 class ReadRecords(NamedTuple):
-    """A request to a server for the values of some keys."""
-
     keys: Sequence[RecordKey]
     heads: bool = False
 
 
 class RecordsReply(NamedTuple):
-    """The reply of a server to a request for the values of some keys."""
-
     # The packed `NodeMarker`, or None if the node is new or has lost its data.
     marker: bytes | None
     records: Sequence[Record]
 
 
 class ReadValues(NamedTuple):
-    """A request to read many keys from one server of the key-value store. To save time, the reply is left as
-    raw bytes until it is needed.
-    """
+    """A read of many keys whose reply is left as raw bytes, to save time."""
 
-    # Each item of `keys` is a tuple of the key's partition number and the key itself.
+    # Each is a partition and a key.
 
     keys: Sequence[tuple[int, bytes]]
 
 
 class ValuesReply(NamedTuple):
-    """A server's reply to a read of many keys, with the stored records still as raw bytes."""
-
     marker: bytes | None
     records: Sequence[bytes | None]
 
 
 class WriteRecords(NamedTuple):
-    """A request to a server to write the values of some keys."""
-
     origin: RequestOrigin
-    # The keys and values to write. A client may send none, just to tell the server about a new configuration version.
+    # This may be empty, just to tell the node of a new epoch.
     records: Sequence[tuple[RecordKey, Record]]
     # In a cache, a value that expires needs a tombstone only while the record that it replaces could live elsewhere.
     # Redis nodes then purge it sooner.
@@ -68,13 +55,10 @@ class WriteRecords(NamedTuple):
 
 
 class WriteReply(NamedTuple):
-    """The reply of a server to a request to write values: which of them it has stored."""
-
     state: str
     # `KEPT`, `NEWER` or `FENCED` for each key.
     outcomes: Sequence[str]
-    # This has one entry per key: None if the value was stored, or else the highest version that the server has for the
-    # key. A retry must exceed that version.
+    # For each key: None if it was stored, or else the stamp that a retry must exceed.
     highest: Sequence[WriteStamp | None]
 
 
@@ -87,23 +71,20 @@ class RaiseFence(NamedTuple):
 
 
 class FenceReply(NamedTuple):
-    """The reply to `RaiseFence`."""
-
     state: str
     # `KEPT` for a promise, or `FENCED` if the node has a higher stamp or fence.
     outcome: str
-    # The value and version that the server has for the key. A server that refuses the request leaves out the value.
+    # A node that refuses leaves out the value.
     record: Record
-    # When the server was last known to be up to date, as in its marker.
+    # As in the node's marker.
     compared_ms: int
 
 
 class TakeTurn(NamedTuple):
-    """A request to a server for this client's turn to update a key. Clients get their turns one at a
-    time, in order of arrival.
+    """A request for a turn to update a key, in order of arrival. The reply is the number of clients ahead.
 
-    The reply is the number of clients ahead of ``client``. If it is 0, the client has its turn, for at most ``for_ms``
-    milliseconds. Otherwise it has to ask again within ``wait_ms`` milliseconds, or it loses its place in the queue.
+    At 0, the client has its turn for at most ``for_ms``. Otherwise it loses its place unless it asks again within
+    ``wait_ms``.
     """
 
     key: RecordKey
@@ -113,17 +94,11 @@ class TakeTurn(NamedTuple):
 
 
 MOST_TURNS = 32
-"""The maximum length of a server's queue of clients waiting to update the same key. A client that finds the queue full
-keeps asking until there is room.
-"""
+"""The longest queue for one key. A client that finds it full keeps asking."""
 
 
 class EndTurn(NamedTuple):
-    """A request to remove ``client`` from the queue for ``key``. Clients that want to update the same key queue up
-    on a server, and take turns.
-
-    The reply says whether the client was first in the queue.
-    """
+    """A request to leave the queue for ``key``. The reply says whether the client was first."""
 
     key: RecordKey
     client: int
@@ -156,23 +131,18 @@ OUT_OF_MEMORY = "OOM"
 
 
 class ProbeReply(NamedTuple):
-    """The reply to `ProbeNode`."""
-
     marker: bytes | None
     # The nodes for which this one has hints.
     hinted: Sequence[str]
     # The time on the server's clock.
     now_ms: int
-    # The ID of the server process. A change reveals a restart, which may have lost writes. A server that syncs every
-    # write to disk loses none, so it reports the constant `SYNCED`.
+    # The server's run ID, or `SYNCED`.
     run_id: str
     # The server's error message if it currently rejects writes, and otherwise empty.
     refuses: str = ""
-    # The server's uptime, or None if not reported. It helps to tell whether a server is empty
-    # because it has just restarted.
+    # The server's uptime, if reported. It tells whether the server is empty because it has just restarted.
     up_ms: int | None = None
-    # The Redis server's eviction policy, such as "allkeys-lru". Empty if it never evicts keys, or if the client
-    # did not ask for the policy.
+    # The eviction policy, such as "allkeys-lru". It is empty if Redis never evicts, or was not asked.
     evicts: str = ""
     # The run ID of a server that reports `SYNCED` in `run_id`. It is empty for other servers, and for files.
     process: str = ""
@@ -212,10 +182,7 @@ class ChangeState(NamedTuple):
 
 
 class ScanRecords(NamedTuple):
-    """A request to a server for one page of its keys and values."""
-
-    # `cursor` is 0 for the first page, and comes from the previous reply for each other page. Only keys that begin with
-    # `prefix` are returned.
+    """A request for one page of a node's records whose keys begin with ``prefix``. The first cursor is 0."""
 
     cursor: int
     limit: int
@@ -224,9 +191,7 @@ class ScanRecords(NamedTuple):
 
 
 class ScanReply(NamedTuple):
-    """One page of the keys and values on a server."""
-
-    # `cursor` is the value to pass to get the next page, or 0 if this is the last page.
+    """The next cursor (0 at the end), and one page of records."""
 
     cursor: int
     records: Sequence[tuple[RecordKey, Record]]
@@ -266,10 +231,7 @@ class DropHints(NamedTuple):
 
 
 class DropRecords(NamedTuple):
-    """A request to a server to delete data that have moved to other servers."""
-
-    # `records` lists each key with the version to delete. A key that has since been written with a newer version is
-    # kept. The reply is the number of deleted records.
+    """A request to delete records, unless they have a higher stamp by now. The reply is their number."""
 
     origin: RequestOrigin
     records: Sequence[tuple[RecordKey, WriteStamp]]
@@ -308,25 +270,21 @@ class NodeRefusal(NamedTuple):
 
 
 UNKNOWN_NODE = "unknown"
-"""A reason for refusing a request: the server is new, or may have lost data in a restart. It
-has to join the store first.
-"""
+"""The node is new, or may have lost data in a restart. It has to join the store first."""
 FOREIGN = "foreign"
-"""A reason for refusing a request: the server belongs to a different key-value store."""
+"""The node belongs to another store."""
 CLIENT_OUTDATED = "later"
-"""A reason for refusing a request: the server knows a later version of the store's server list than the client does."""
+"""The node knows a later epoch than the client."""
 
 
 NodeRequests = Mapping[str, Sequence[NodeRequest]]
-"""Maps each node to the requests that are sent to it at the same time."""
+"""The requests of a round, by node."""
 
 Answers = Mapping[str, Any]
-"""The results of a batch of parallel requests, by server name. Each result is a list with one reply per request, or an
-exception if the call failed.
+"""The results of a round, by node: a list with a reply for each request, or an exception.
 
-- `Unavailable` means that the server executed nothing.
-- `OutcomeUnknown` means that the server may have executed some requests.
-- A missing entry means that the server did not answer in time. It may still have executed some requests.
+With `Unavailable`, the node executed nothing. With `OutcomeUnknown`, or no entry (it did not answer in time), it may
+have executed some requests.
 """
 
 
@@ -335,49 +293,32 @@ def all_answered(count: int, answers: Answers) -> bool:
 
 
 class Round(NamedTuple):
-    """A batch of requests to send to several servers in parallel, with the rules for how long
-    to wait for their answers.
-    """
+    """Requests to several nodes in parallel, and how long to wait for their answers."""
 
     requests: NodeRequests
     enough: Callable[[Answers], bool]
     """Returns whether the answers so far suffice, so that the round can end."""
     within_s: float
-    """For how many seconds to wait for answers."""
     hedge: Callable[[Answers], NodeRequests] | None = None
-    """A function that builds backup requests for servers that have not been asked yet. It is called at most once: when
-    the servers in ``requests`` are slow, fail, or give too few usable replies.
-    """
+    """Builds requests to further nodes. It is called at most once, if the first are slow, fail or are not enough."""
     hedge_after_s: float = 0.0
-    """How many seconds to wait for replies before sending backup requests to other servers. Replies to the original
-    requests still count afterwards.
-    """
+    """When to hedge. Replies to the first requests still count afterwards."""
 
 
 class FetchNewMap(NamedTuple):
-    """An instruction for a client of the key-value store to reload its list of servers, because a newer
-    version, ``epoch``, exists.
-
-    A read or write operation yields this object. It is resumed with the new list, or with the old one if loading fails.
-    """
+    """Yielded by an operation that has heard of a later ``epoch``. It gets the new map, or the old one on a failure."""
 
     epoch: int
 
 
 Operation = Generator[Round | FetchNewMap, Any, T]
-"""A store operation, such as a read, written as a generator. It yields batches of requests, and its
-caller sends back the replies.
-
-The generator does no I/O itself. So the same code runs in threads, under asyncio, and in
-tests with a simulated network.
-"""
+"""A generator that yields rounds, and is sent their answers."""
 
 
 class PackedRequest(NamedTuple):
-    """A request to a server, encoded as Redis commands."""
+    """A request as Redis commands."""
 
-    # The Redis commands to send.
     bodies: Sequence[Any]
-    # A function that turns the commands' replies into one result. If a command failed, it returns the error. It raises
-    # `Misuse` if the server's data was written by an incompatible release of holdfast.
+    # Turns their replies into one result, or returns the error of a failed command. It raises `Misuse` for data of
+    # another layout.
     parse: Callable[[Sequence[Any]], Any]

@@ -1,7 +1,4 @@
-"""Validation of the arguments that users pass to a key-value store: keys, values, lifetimes and versions.
-
-The checks run before any request is sent to a server.
-"""
+"""Checks the arguments of a store's methods, before anything is sent. A bad one raises `Misuse`."""
 
 from __future__ import annotations
 
@@ -20,9 +17,7 @@ T = TypeVar("T")
 
 MOST_KEY_BYTES = 64 * 1024
 MOST_VALUE_BYTES = 16 * 1024 * 1024
-"""The maximum size of a value, in bytes. Redis handles one request at a time, and a value this large already blocks
-it for tens of milliseconds.
-"""
+"""A value this large already blocks Redis for tens of milliseconds."""
 
 MOST_TTL_S = 100 * 365 * 86400.0
 
@@ -30,13 +25,10 @@ Key = str | bytes
 """A key as users give it. Text is encoded as UTF-8, so ``"a"`` and ``b"a"`` are the same key."""
 
 K = TypeVar("K", bound=Key)
-"""The key type of a mapping that a user passes in: str, bytes, or both. It has to be a type variable, because type
-checkers reject a `dict[str, bytes]` where a `Mapping[str | bytes, bytes]` is expected.
-"""
+"""A type variable, because type checkers reject a `dict[str, bytes]` as a `Mapping[str | bytes, bytes]`."""
 
 
 def key_of(key: Key) -> bytes:
-    """Return the key as bytes. Raise `Misuse` if it is neither text nor bytes, or too long."""
     if isinstance(key, str):
         try:
             data = key.encode()
@@ -58,18 +50,17 @@ def key_of(key: Key) -> bytes:
 
 
 def keys_of(keys: Iterable[K]) -> dict[K, bytes]:
-    """Return a dict that maps each key to its bytes. Raise `Misuse` if a key is neither text nor bytes, or too long."""
     if isinstance(keys, str | bytes):
         raise Misuse(f"keys must be a list of keys, not one key: write [{keys[:80]!r}]")
     if not isinstance(keys, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"keys must be a list of keys, not {shown(keys)}")
-    keys = list(keys)  # `keys` may be an iterator, and the code below may have to go through it twice
+    keys = list(keys)  # it may be an iterator, and is read twice
     try:
         found = {key: key.encode() if isinstance(key, str) else key_of(key) for key in keys}
     except UnicodeEncodeError:
         return {key: key_of(key) for key in keys}
     if found and max(map(len, found.values())) > MOST_KEY_BYTES:
-        # One of the keys is too long. `key_of` raises an error that names it.
+        # `key_of` raises the error that names the key.
         return {key: key_of(key) for key in found}
     return found
 
@@ -81,13 +72,10 @@ _TO_BYTES: dict[type, str] = {
     memoryview: "write bytes(value)",
     type(None): "to remove a value use delete",
 }
-"""Advice for the error message when a user passes a value that is not bytes, by the value's type."""
 
 
 def prefix_of(prefix: Key) -> bytes:
-    """Validate a key prefix, and return it as bytes. Raise `Misuse` if it is neither text nor bytes, or if it is text
-    that ends with ``*`` like a glob pattern.
-    """
+    """Return a prefix as bytes. Text that ends with ``*``, like a pattern, is refused."""
     if isinstance(prefix, str) and prefix.endswith("*"):
         raise Misuse(
             "prefix must be the text that the keys start with, not a pattern with a wildcard: use "
@@ -103,16 +91,12 @@ def prefix_of(prefix: Key) -> bytes:
 
 
 def values_of(values: Mapping[K, bytes]) -> Mapping[K, bytes]:
-    """Return ``values``, the keys and values to write to a store, unchanged. Raise `Misuse` if it is not a mapping."""
     if not isinstance(values, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"values must be a dict of keys and values, such as {{'user:7': b'Ada'}}, not {shown(values)}")
     return values
 
 
 def function_of(name: str, function: Callable[..., T]) -> Callable[..., T]:
-    """Return ``function`` if it is callable, and raise `Misuse` otherwise. ``name`` is the argument's
-    name, for the error message.
-    """
     if not callable(function):
         raise Misuse(
             f"{name} must be a function that returns the value, not {shown(function)}; to write a fixed value, "
@@ -122,7 +106,6 @@ def function_of(name: str, function: Callable[..., T]) -> Callable[..., T]:
 
 
 def value_of(value: bytes) -> bytes:
-    """Raise `Misuse` if a value is not bytes or is too large, else return it."""
     if not isinstance(value, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
         how = _TO_BYTES.get(type(value), "serialize it first, for example by json.dumps(value).encode()")
         raise Misuse(f"a value must be bytes, not {type(value).__name__}: {how}")
@@ -135,11 +118,7 @@ def value_of(value: bytes) -> bytes:
 
 
 def expires_ms(ttl_s: float | None, now_ms: int) -> int:
-    """Return when a value expires if it lives for ``ttl_s`` seconds from ``now_ms``. The result is
-    in milliseconds since 1970.
-
-    If ``ttl_s`` is None, the value never expires, and the result is 0.
-    """
+    """Return when a value that lives for ``ttl_s`` expires, or 0 for None."""
     if ttl_s is None:
         return 0
     number = isinstance(ttl_s, (int, float)) and not isinstance(ttl_s, bool)  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -154,14 +133,12 @@ def expires_ms(ttl_s: float | None, now_ms: int) -> int:
 
 
 def whole_number(name: str, number: int) -> int:
-    """Raise `Misuse` if an argument is not a whole number, else return it."""
     if not is_whole(number):
         raise Misuse(f"{name} must be a whole number, not {shown(number)}")
     return number
 
 
 def number_in(key: bytes, value: bytes | None) -> int:
-    """Return the number that a value contains as decimal text. Raise `Misuse` if it is not a number."""
     if value is None or not _NUMBER.fullmatch(value):
         raise Misuse(
             f"cannot increment {shown(key)}: its value {shown(value)} is not a whole number written in decimal digits"
@@ -170,10 +147,6 @@ def number_in(key: bytes, value: bytes | None) -> int:
 
 
 def number_as_value(number: int) -> bytes:
-    """Encode ``number`` as decimal text, to be saved as the value of a counter in the key-value store.
-
-    Raise `Misuse` if it has more than 4000 digits.
-    """
     if abs(number) >= _TOO_LARGE:
         raise Misuse(
             "nothing was added to the counter, because the result would be too large: a counter has at most "
@@ -188,8 +161,6 @@ _TOO_LARGE = 10**_MOST_DIGITS
 
 
 def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
-    """Convert the ``version`` that a user passed to a conditional write into a `WriteStamp`, its internal form."""
-    # A valid version is a tuple of three whole numbers.
     is_one = isinstance(version, tuple) and len(version) == 3  # pyright: ignore[reportUnnecessaryIsInstance]
     if not is_one or not all(map(is_whole, version)):
         raise Misuse(
@@ -200,11 +171,6 @@ def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
 
 
 def check_fill_options(lock: object, client_type: type, wait_s: float) -> None:
-    """Validate the ``lock`` and ``wait_s`` arguments of ``get_or_fill``, which computes a missing value under a lock.
-
-    Raise `Misuse` unless ``lock`` is None or an instance of ``client_type``, and ``wait_s`` is a
-    non-negative number of seconds.
-    """
     if lock is not None and not isinstance(lock, client_type):
         raise Misuse(
             f"lock= takes the client that will acquire the lock, not {shown(lock)}: pass a client from "
@@ -215,7 +181,6 @@ def check_fill_options(lock: object, client_type: type, wait_s: float) -> None:
 
 
 def check_seconds(name: str, seconds: float) -> None:
-    """Raise `Misuse` unless an argument is a number of seconds from 0.001 to 3600."""
     number = isinstance(seconds, (int, float)) and not isinstance(seconds, bool)  # pyright: ignore[reportUnnecessaryIsInstance]
     if not number or not 0.001 <= seconds <= 3600:
         raise Misuse(f"{name} must be a number of seconds from 0.001 to 3600, not {shown(seconds)}")

@@ -1,1 +1,1 @@
-"""Maintenance of a replicated store: repairing the data on its servers, and adding or removing servers."""
+"""Repairs the data on a store's nodes, and adds or removes nodes."""

@@ -1,8 +1,4 @@
-"""`StoreAccess`, the interface through which repair and rebalancing use the client of a replicated store.
-
-The interface lets the same code run in threads, on an event loop, and in the test simulator. This module also has
-`all_pages`, the loop with which repair and rebalancing go through a server's records.
-"""
+"""What repair and rebalancing need from a client, and their loop over a node's records."""
 
 from __future__ import annotations
 
@@ -19,13 +15,11 @@ from .repair import CopyPage
 T = TypeVar("T")
 
 EFFORT = 0.5
-"""The default limit on how hard a repair or rebalancing works. At 0.5, it copies data half of the time and
-sleeps for the other half.
-"""
+"""The share of the time in which a repair or rebalancing works. It sleeps for the rest."""
 
 
 class StoreAccess(StoreClient, Protocol):
-    """The interface through which repair and rebalancing use a store's client."""
+    """The client as maintenance sees it: in a thread, on an event loop, or in the simulator."""
 
     def now(self) -> float:
         """Return the monotonic time in seconds."""
@@ -40,17 +34,15 @@ class StoreAccess(StoreClient, Protocol):
         ...
 
     async def refresh_map(self) -> None:
-        """Reload this client's list of the servers that make up the replicated key-value store."""
+        """Reload the map."""
         ...
 
     def use_map(self, map: StoreMap) -> None:
-        """Replace the list of the store's servers by a newer one."""
+        """Switch to a newer map."""
         ...
 
     def add_servers(self, servers: Servers) -> None:
-        """Allow the client to connect to ``servers``, even though they are not on its list of the store's servers. This
-        lasts until the client loads a new list.
-        """
+        """Allow connections to ``servers`` that are not in the map, until the next map is used."""
         ...
 
     def learn_time(self, times_ms: Mapping[str, int], took_s: float) -> None:
@@ -73,11 +65,6 @@ class RepairCounts:
 
 
 def check_effort(effort: float) -> None:
-    """Raise `Misuse` unless ``effort`` is above 0 and at most 1.
-
-    ``effort`` throttles the copying of data between replicas. For example, 0.25 means working for a quarter of the
-    time, and sleeping for the rest.
-    """
     if not 0 < effort <= 1:
         raise Misuse(
             f"effort (the fraction of the time spent on copying data) must be above 0 and at most 1, not {effort!r}"
@@ -92,13 +79,7 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Go through a server's records page by page, for example to copy them to other replicas.
-
-    ``page(cursor)`` builds the requests for one page, and the client ``access`` sends them. After each page, its
-    statistics are added to ``counts``, and ``between()`` is awaited.
-
-    ``effort`` limits the load: 0.25 means work a quarter of the time, and sleep the rest.
-    """
+    """Run ``page(cursor)`` until the cursor is 0, within ``effort``. Await ``between()`` after each page."""
     cursor = 0
     while True:
         started = access.now()

@@ -1,17 +1,7 @@
-"""Decides which maintenance the servers of a replicated store need, from their replies to a health check. No I/O.
+"""Decides which maintenance the nodes need, from their replies to a probe. No I/O.
 
-Each server is in one of three states:
-
-- EMPTY: it is waiting for its data to be copied from the other servers. It may be new, or have lost its data. Or it was
-  unreachable for too long, and its old data has to be deleted first.
-- SERVING: it has all its data.
-- BEHIND: it has missed writes. After a repair it is SERVING again.
-
-Each server also stores when it was last known to be up to date, in ``compared_ms``. The time since then, by its own
-clock, is the server's *age*. The greater the age, the more writes it may have missed.
-
-An EMPTY server is not up to date, so its ``compared_ms`` is used as a heartbeat instead. A client keeps refreshing it
-while copying data to that server. This tells other clients that the copy is under way.
+A node's *age* is the time since its marker's ``compared_ms``, by its own clock. The greater it is, the more writes the
+node may have missed.
 """
 
 from __future__ import annotations
@@ -40,22 +30,16 @@ from .eviction import eviction_trouble
 from .founding import NO_HISTORY, NodeHistory, begins_as, served_before, taken_for_new, young_ms
 
 REPAIR_MS = GRACE_MS // 6
-"""The interval between routine repairs, in milliseconds. They compare the replicas' data even if no server is
-known to have missed a write.
-"""
+"""The interval between comparisons of the nodes, if none is known to have missed a write."""
 
 CLAIMED_MS = 3_000
-"""The heartbeat timeout for restoring a server's data, in milliseconds. The client that does the restoring must send
-heartbeats more often than this, or another client may take over.
-"""
+"""How long the claim of a client that fills a node lasts without a heartbeat."""
 
 STEADY_MS = 5_000
-"""How many milliseconds a server must go without refusing a write before the writes that it missed are copied to it.
-The wait is needed because a nearly full server keeps switching between accepting and refusing writes.
-"""
+"""How long a node must have refused no write before it is repaired. A nearly full one keeps switching."""
 
 JOIN = "join"
-"""The server is new, or has lost data: it has to join the store."""
+"""The node is new, or has lost data: it has to join the store."""
 FOUND = "found"
 """All nodes are new and empty: found the store."""
 FORGOT = "forgot"
@@ -91,29 +75,19 @@ class NodeNeed(NamedTuple):
 
 
 class Diagnosis(NamedTuple):
-    """The result of a health check of a replicated store's servers: the state of each, and the repairs or other
-    maintenance that they need.
-    """
+    """The nodes' states and needs, by one probe."""
 
     needs: list[NodeNeed]
     markers: dict[str, NodeMarker]
-    """The status record that each server keeps about itself, by server name.
-
-    A server is left out if its record cannot be relied on. For example, it may belong to another store, or may have
-    just lost data in a restart.
+    """The markers that can be relied on: not those of another store, or from before a restart that may have
+    lost data.
     """
     ages: dict[str, int]
-    """How many milliseconds ago each server was last known to be up to date, by server name. Only servers with a
-    reliable status record are included.
-    """
+    """The ages of the nodes in `markers`, in milliseconds."""
     unusable: dict[str, str]
-    """The servers that the store cannot use until an operator steps in, each with the reason. For example, a server
-    may belong to another store.
-    """
+    """The nodes that need an operator, such as those of another store, each with the reason."""
     young_ms: int = 0
-    """How many milliseconds to wait before creating a new store on servers that have only just started. The wait gives
-    clients time to notice if those servers really belong to an existing store, and have lost its data.
-    """
+    """How long to wait before a store is founded on these servers (see `founding`)."""
     waiting: Mapping[str, NodeMarker] = {}
     """The markers of outdated nodes that cannot be emptied yet, because a node that could fill them is silent."""
 
@@ -145,19 +119,14 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     served = served_before([*markers.values(), *restarted.values()], history)
     young = 0
     if map.is_static and map.strict and not served:
-        # Refuse to create a new store on servers whose eviction policy may delete its values. A store that is already
-        # in use keeps running, with a warning.
+        # No store is founded on servers that may evict its values. One that is in use goes on, with a warning.
         evicting = {name: why for name in (*markers, *blank) if (why := eviction_trouble(replies[name], strict=True))}
         markers = {name: marker for name, marker in markers.items() if name not in evicting}
         unusable |= evicting
     if map.is_static and not markers and not served:
-        # Servers that started moments ago may be empty because they crashed. Clients that were using them need time to
-        # notice that. `young` is the number of milliseconds left before the servers may be treated as new.
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # A server is down, misconfigured or just restarted, so an address may be wrong or data may be
-            # lost. Do not enrol the empty servers (`blank`) in a new store yet, because its server list
-            # would be hard to correct later.
+            # An address may be wrong, or data may be lost. The list of a new store would be hard to correct later.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -240,14 +209,9 @@ def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[
 
 
 def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[dict[int, list[str]], set[str]]:
-    """Find the partitions (groups of keys) that need repair, because their replicas have different checksums.
+    """Return the partitions whose checksums differ, and the nodes that will be up to date after their repair.
 
-    ``map`` is the store's configuration. ``sums`` has each available node's checksum for each partition.
-
-    Return a pair:
-
-    - A dict that maps each partition that needs repair to its available replicas, also those that it is moving to.
-    - The set of nodes that will be fully up to date after the repair.
+    Each partition comes with its nodes that have ``sums``, also those that it is moving to.
     """
     differing: dict[int, list[str]] = {}
     complete = set(sums)

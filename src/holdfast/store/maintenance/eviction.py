@@ -1,10 +1,7 @@
-"""Checks whether a Redis server's eviction policy (``maxmemory-policy``) is safe for a replicated store. No I/O.
+"""Checks whether a Redis server's ``maxmemory-policy`` is safe for a store. No I/O.
 
-With eviction, Redis silently deletes keys when its memory is full. It may delete the store's values, its tombstones, or
-the record in which the server keeps its own status.
-
-The ``volatile-…`` policies delete only keys with an expiry time. But most values and tombstones have one, so they are
-at risk under those policies too.
+Eviction silently deletes values, tombstones or the marker. The ``volatile-…`` policies delete only keys that expire,
+but most values and tombstones do.
 """
 
 from __future__ import annotations
@@ -22,19 +19,11 @@ CACHE_POLICIES = (
     "volatile-ttl",
     "volatile-random",
 )
-"""The Redis eviction policies that are allowed when the store is used as a cache.
-
-Each server keeps its own status in a key that must not be evicted. The ``volatile-…`` policies spare that key because
-it has no TTL. The LRU and LFU policies spare it because it is read constantly.
-"""
+"""The policies that spare the marker: ``volatile-…`` since it has no TTL, LRU and LFU since it is read constantly."""
 
 
 def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
-    """Return a message that explains why the ``maxmemory-policy`` of a Redis server is unsafe for the
-    store, or "" if it is safe.
-    """
-    # A `strict` key-value store must never lose a write, so no eviction is safe for it. A cache can tolerate the
-    # policies in `CACHE_POLICIES`.
+    """Return why the node's policy is unsafe, or "". A strict store tolerates no eviction."""
     policy = node.evicts
     if not policy or (not strict and policy in CACHE_POLICIES):
         return ""

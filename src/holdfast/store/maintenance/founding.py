@@ -1,17 +1,11 @@
-"""Decides whether an empty server is new or has lost its data. The two cases look the same on the server. No I/O.
+"""Decides whether an empty server is new or has lost its data, which look the same on the server. No I/O.
 
-The difference matters because a store may be created only on new servers. There are two ways to create one:
+A store that is a list in code is founded by the first client that reaches all its servers. After a loss of data, a
+client could found it again and so hide the loss. That is acceptable for a cache. A strict store is not founded:
 
-- An operator runs `holdfast store create`, once. That saves the list of servers in a central place.
-- The program has a fixed list of servers. The first client that reaches them all creates the store.
-
-The second way has a risk. After the servers have lost data, a client could create the store again and so hide the loss.
-For a cache, that is acceptable. A store that promises to keep acknowledged writes has three safeguards:
-
-- It is not created if any server still has a status record (`NodeMarker`) that shows earlier use.
-- It is not created if a running client remembers that the servers were in use (`NodeHistory`).
-- It is created only on servers that have been up for a few seconds. Running clients check the servers about once a
-  second, so they have time to notice a loss.
+- if a marker shows earlier use;
+- if a running client remembers that the nodes were in use (`NodeHistory`);
+- on servers that have been up for less than `FOUNDING_MS`.
 """
 
 from __future__ import annotations
@@ -24,30 +18,22 @@ from ..data.marker import EMPTY, NEW, RETURNED, SETTLE_S, NodeMarker
 from ..data.requests import ProbeReply
 
 FOUNDING_MS = int(SETTLE_S * 1000)
-"""How many milliseconds empty servers must have been up before a client may create a new store on them. This gives
-running clients time to notice if the servers have in fact lost an existing store's data. A cache does not wait.
-"""
+"""The time that running clients get to notice that a store's nodes have lost their data."""
 
 LATELY_S = 2 * SETTLE_S
-"""For how many seconds a client treats a server as "recently seen with its data". This helps to detect
-that a whole store was wiped.
-
-Suppose that the client finds every server reset since it last looked. After a long gap, they might have been reset one
-at a time, each getting its data back from the others. This period is too short for that, so the data must be lost.
+"""How long a node counts as lately seen with its data. This is too short for all nodes to have been reset and filled
+one at a time, so if all were reset meanwhile, the data is lost.
 """
 
 
 class NodeHistory(NamedTuple):
-    """What a client remembers from earlier health checks of a store's servers. The client uses it to notice that a
-    server has lost data or missed writes.
-    """
+    """What a client remembers from earlier probes, to notice lost data and missed writes."""
 
-    # The last known ID of each healthy server, by server name. A server gets a new ID when it loses its data, so a
-    # change of ID reveals the loss.
+    # The last incarnation with which each node had its data.
     served: Mapping[str, str]
-    # The servers that were seen in service within the last `LATELY_S` seconds.
+    # The nodes that had their data within the last `LATELY_S`.
     lately: Container[str]
-    # How many milliseconds ago each server last missed a write.
+    # How long ago each node last missed a write.
     missed_ms: Mapping[str, float]
 
 
@@ -55,14 +41,8 @@ NO_HISTORY = NodeHistory({}, (), {})
 
 
 def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: NodeHistory) -> list[str]:
-    """Return the names of the key-value store's servers that lost their data and were then mistaken for new servers.
-
-    Such a server is marked as new in ``markers``, the current status records. But ``history`` shows
-    that it was in use before.
-    """
-    # Skip the check unless this mistake is both possible and harmful. It is possible with a hard-coded
-    # server list (`is_static`), where clients set up empty servers automatically. It is harmful if the store
-    # must not lose data (`strict`).
+    """Return the nodes that are marked as new, although ``history`` shows that they were in use."""
+    # The mistake is possible only where clients found the store, and harmful only in a strict one.
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -74,20 +54,12 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
 
 
 def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool:
-    """Return whether this replicated store has been in use before. If so, an empty server has probably lost its data.
-
-    It has been if this client remembers using it (``history``), or if any server's status record shows
-    earlier use (``markers``).
-    """
+    """Return whether the store has been in use, so that an empty server has probably lost its data."""
     return bool(history.served) or any(marker.state != EMPTY or marker.began_as != NEW for marker in markers)
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return the milliseconds left until every server in ``replies`` has been up for `FOUNDING_MS`.
-
-    No replicated store may be created on them before then. They may be empty only because they just crashed, and their
-    existing clients need time to notice the data loss.
-    """
+    """Return the time until all servers have been up for `FOUNDING_MS`."""
     if not (map.is_static and map.strict):
         return 0
     left = [FOUNDING_MS - reply.up_ms for reply in replies.values() if reply.up_ms is not None]
@@ -95,10 +67,5 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Return whether to label an empty server `NEW` (never used) or `RETURNED` (lost its data) when it joins
-    the replicated store ``map``.
-
-    Data loss is assumed if the store has been in use before (``served``) and is not just a cache.
-    """
-    # `RETURNED` would flag a data loss. A cache (`strict` is off) is allowed to lose data, so it never needs that flag.
+    """Return why an empty node is empty. A cache may lose data, so its nodes are always `NEW`."""
     return RETURNED if served and map.strict else NEW

@@ -50,9 +50,7 @@ MOST_REST_S = 30.0
 """The longest pause between two attempts at work that does not help."""
 
 OVERDUE_S = REPAIR_MS / 2000
-"""The maximum random delay in seconds before a client starts a routine repair of the store. Usually the client with the
-shortest delay does the repair, and the other clients then skip it.
-"""
+"""The longest random delay before a routine repair. Usually one client does it, and the others then skip it."""
 
 TROUBLE = (Unavailable, OutcomeUnknown, MapOutdated)
 """Errors after which the maintenance tries again later."""
@@ -74,7 +72,6 @@ class StoreMaintainer(NodeSurvey):
     """A client's background worker, which probes the nodes of a store and does what they need."""
 
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
-        # `effort` throttles repairs of replicas: with 0.25, a repair works for a quarter of the time.
         check_effort(effort)
         super().__init__(access, founds=founds)
         self._effort = effort
@@ -86,14 +83,9 @@ class StoreMaintainer(NodeSurvey):
         self._rests: dict[str, _Rest] = {}
 
     async def begin(self) -> None:
-        """Run the first health check of the store's servers, when a client starts.
-
-        Quick fixes are made right away. For example, the store is created if all its servers are new. Slow work, such
-        as copying data, is left to background maintenance.
-        """
+        """Do the first round, with the quick steps such as founding the store. Slow work is left to `run`."""
         await self.round()
-        # Freshly started servers may be empty because they crashed, and creating a new store on them would hide that
-        # data loss. Wait a few seconds, so that clients that were using them can notice the loss and record it.
+        # Servers that have just started may have crashed. Wait, so that their clients can notice and record the loss.
         until = self._access.now() + 2 * SETTLE_S
         while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
             await self._access.sleep(self.diagnosis.young_ms / 1000)
@@ -111,9 +103,7 @@ class StoreMaintainer(NodeSurvey):
             )
 
     async def run(self) -> None:
-        """Check the store's servers about once a second, and repair or refill those that need it.
-        Run until the client closes.
-        """
+        """Do a round about once a second, until the client closes."""
         self._runs = True
         while not self.closing:
             try:
@@ -129,13 +119,10 @@ class StoreMaintainer(NodeSurvey):
             await self._access.sleep(PROBE_S * (0.75 + self._access.random() / 2))
 
     async def round(self) -> None:
-        """Run one round of background maintenance: probe all servers of the store, and carry out the tasks that are
-        due, such as refilling a server that lost its data.
-        """
+        """Probe all nodes, and do the steps that are due."""
         await self.probe()
         failed: set[NodeNeed] = set()
-        # One maintenance task can make the next one necessary, so repeat. A new server takes three passes: to add it,
-        # to put it into service, and to confirm that it is in service.
+        # One step can make the next one necessary. A new node takes three: to join, to serve, and to confirm that.
         for _ in range(3):
             quick = [need for need in self.diagnosis.needs if need.what in AT_ONCE and need not in failed]
             if not quick:
@@ -233,8 +220,7 @@ class StoreMaintainer(NodeSurvey):
                 need.detail,
             )
         elif need.what == FOUND:
-            # A client detects data loss when a server that it remembers as used turns up empty. So remember these
-            # servers as used now, before they can accept a write and lose it.
+            # Remember the nodes as used before they can accept a write and lose it.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -266,10 +252,7 @@ class StoreMaintainer(NodeSurvey):
             await fall_behind(access, map, name, incarnation)
 
     async def fill_all(self, within_s: float) -> None:
-        """Restore the data of all servers that are new or were wiped, by copying it from the other replicas.
-
-        Retry until no server is left that can be restored. No new attempt starts after ``within_s`` seconds.
-        """
+        """Fill all empty nodes that can be filled. No new attempt starts after ``within_s``."""
         until = self._access.now() + within_s
         while self._access.now() < until and any(map(self._can_be_filled, self.diagnosis.needs)):
             await self._access.sleep(PROBE_S / 2)

@@ -1,17 +1,12 @@
-"""Rebalancing: moves the data of a replicated store to a new list of servers, while the store stays in use.
+"""Rebalancing: moves the data of a store to a new list of nodes, while the store is in use.
 
-Data moves by partition (group of keys). Each version of the server list has a number, its *epoch*. The steps are:
+- Each node that will receive a partition deletes what it has of it. No client writes it there yet.
+- A map with the old and the new nodes is saved, under the next epoch.
+- The nodes are told that epoch, until clients with the old map can no longer reach a quorum.
+- Every read and write now needs a quorum of the old and of the new nodes. The mover copies the earlier data.
+- When all partitions have moved, a map with only the new nodes is saved, again under the next epoch.
 
-- Each server that will receive a partition deletes any leftover data of that partition. This is safe because no
-  client writes it there yet.
-- A list with both the old and the new servers is saved, with the next epoch.
-- The servers are told the new epoch, and then refuse clients with the old list. The mover waits until those clients can
-  no longer reach a quorum.
-- Every read and write now needs a quorum of the partition's old replicas, and also of its new ones. Meanwhile, the
-  mover copies the data that was written earlier.
-- When all partitions have moved, a list with only the new servers is saved, again with the next epoch.
-
-If the moving process is killed, another one can continue. It detects which data has already been copied.
+If the mover is killed, another one can continue. It detects which data has already been copied.
 """
 
 from __future__ import annotations
@@ -48,32 +43,20 @@ TROUBLE = (Unavailable, OutcomeUnknown)
 
 
 class MapStorage(Protocol):
-    """The interface through which the rebalancer loads and saves the list of a store's servers, and records how far it
-    has got in moving data between them.
-    """
+    """Where the mover keeps the map and its progress."""
 
     @property
     def map(self) -> StoreMap:
-        """The store's configuration as it was last loaded or saved. It lists the servers, and says
-        which keys each one stores.
-        """
+        """The map as it was last loaded or saved."""
         ...
 
     async def write(self, map: StoreMap, progress: ChangeProgress | None = None) -> None:
-        """Save ``map``, the store's list of servers, where all clients can load it.
-
-        During a rebalancing, ``progress`` says how much data has moved, and is saved too.
-        """
+        """Save the map and the progress where all clients can load them."""
         ...
 
 
 class DataMover:
-    """A rebalancer that carries out a change to a store's list of servers, moving the data
-    while the store is in use.
-    """
-
-    # `effort` throttles the data migration: with 0.25 it works for a quarter of the time. It must be above 0 and at
-    # most 1. `on_progress` is called with the progress after each batch of keys.
+    """One change of a store's nodes. ``on_progress`` is called after each page of keys."""
 
     def __init__(
         self,
@@ -95,10 +78,9 @@ class DataMover:
         self._reported_at = access.now()
 
     async def begin(self, after: Servers) -> None:
-        """Begin to rebalance the store, so that its data moves to ``after``, the new list of servers.
+        """Begin a change to the nodes ``after``.
 
-        Raise `Misuse` if the change is not possible, and `Unavailable` if a server that is to
-        receive data does not answer.
+        Raise `Misuse` if it is not possible, and `Unavailable` if a node that is to receive data does not answer.
         """
         map = self._storage.map
         changed = map.begun(after)
@@ -108,11 +90,9 @@ class DataMover:
         await self._write(changed)
 
     async def carry_out(self) -> None:
-        """Finish adding or removing servers of a replicated key-value store, by moving the
-        data to where it now belongs.
+        """Move the data and finish the change, which another process may have begun.
 
-        Another process may have begun the change. Raise `Unavailable` if the copying makes no progress. No data is lost
-        in that case, and the change can be continued later.
+        Raise `Unavailable` if there is no progress. No data is lost then, and the change can be continued later.
         """
         map = self._storage.map
         if not map.moving:
@@ -159,11 +139,7 @@ class DataMover:
                 await self._access.execute(send(name, change))
 
     async def _announce_epoch(self, map: StoreMap) -> None:
-        """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
-        that still use an older list.
-        """
-        # To lock out clients with an outdated server list, leave them too few replicas for a quorum. For example, with
-        # 3 replicas and a quorum of 2, at least 2 replicas must learn of the new list.
+        """Tell so many nodes the new epoch that clients with the old map find no quorum."""
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -182,9 +158,7 @@ class DataMover:
             await self._access.sleep(PAUSE_S)
 
     async def _move(self) -> None:
-        """Keep copying data until every partition of the store has moved to its new servers. Raise `Unavailable` if
-        there is no progress for too long.
-        """
+        """Copy until every partition has moved. Raise `Unavailable` if there is no progress for too long."""
         until = self._access.now() + self._patience_s
         why: HoldfastError = Unavailable(
             "too few nodes are answering to move some of the data; check that the old and the new nodes are running"
@@ -227,40 +201,32 @@ class DataMover:
             await self._write(self._storage.map.with_done(moved))
 
     async def _clean_up(self, before: StoreMap, map: StoreMap) -> None:
-        """Delete the leftover copies of keys from the servers that no longer own them, as the
-        last step of a rebalancing.
-        """
+        """Delete the partitions that have moved from their old nodes."""
         await self._tell_epoch(map, before.servers)
         for name in before.servers:
             try:
                 await self._pages(partial(drop_page, map, name, partial(_keeps, map, name)))
             except TROUBLE as trouble:
-                # It is safe to leave the old keys on this server. Any later rebalancing deletes them before it moves
-                # data there.
+                # The old keys may stay. A later rebalancing deletes them before it moves data there.
                 log.info(
                     "store %s: node %s could not drop data that has moved to other nodes: %s", map.name, name, trouble
                 )
 
     async def _tell_epoch(self, map: StoreMap, names: Iterable[str]) -> set[str]:
-        # An empty write stores no keys. It only tells the nodes the epoch, which is the version number of the
-        # store's current list of nodes.
+        # An empty write tells a node the epoch.
         answers = await self._access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in names}))
         return {name for name, answer in answers.items() if _was_done(name, answer)}
 
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
-        # Rebalancing must copy data only from servers that know the current version (`epoch`) of the server list. The
-        # others still accept writes from outdated clients, and the copy would miss those writes.
+        # A node with an earlier epoch still accepts the writes of outdated clients, which a copy from it would miss.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
         await all_pages(self._access, page, self.counts, effort=self._effort, between=self._report)
 
     async def _report(self) -> None:
-        """Tell the ``on_progress`` callback how much of the data has moved to its new servers.
-
-        Every `REPORT_S` seconds, also save the progress where other clients can read it.
-        """
+        """Call ``on_progress``, and save the progress every `REPORT_S`."""
         if self._on_progress is not None:
             self._on_progress(self._progress(self._storage.map))
         if self._storage.map.moving and self._access.now() - self._reported_at > REPORT_S:
@@ -278,12 +244,7 @@ class DataMover:
 
 
 def to_move(map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], client: StoreAccess) -> CopyJob:
-    """Plan a rebalancing of the replicated store: choose the servers to copy each shard from and to.
-
-    ``pending`` holds the numbers of the shards that have yet to move. ``map`` lists their old and new
-    servers, and ``markers`` says which are healthy.
-    """
-    # If too few of a partition's servers are available, it is left out of this copy plan, and has to move later.
+    """Choose the sources and targets of the ``pending`` partitions. Those with too few available nodes are left out."""
     sources: dict[int, Sequence[str]] = {}
     targets: dict[int, Sequence[str]] = {}
     for partition in pending:
@@ -294,8 +255,7 @@ def to_move(map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
         if not set(joining) <= set(able):
-            # A server that should receive this partition is unavailable. The data must still reach a write quorum, so
-            # copy it to every available replica (`able`). If those are too few, skip the partition for now.
+            # A new node is unavailable. The data must still reach a write quorum, so all available nodes get it.
             if len(able) < (map.write if map.strict else 1):
                 continue
             joining = able
@@ -304,9 +264,6 @@ def to_move(map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker
 
 
 def _moving(map: StoreMap) -> list[int]:
-    """Return the partitions (shards) of a key-value store that have yet to move to their new servers. ``map`` is the
-    store's server list during a rebalancing.
-    """
     return [partition for partition in range(map.partitions) if len(map.sets(partition)) > 1]
 
 

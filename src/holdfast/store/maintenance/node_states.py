@@ -30,7 +30,7 @@ async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str,
 
 
 async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, NodeMarker]) -> None:
-    """Switch all servers of a newly created store to the state `SERVING`, so that clients can use the store."""
+    """Let all nodes of a new store serve."""
     changes = {
         name: [ChangeState(map.origin, marker.incarnation, SERVING, age_ms=0)] for name, marker in markers.items()
     }
@@ -75,16 +75,14 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Put a replicated store's empty servers into service without restoring their data, and return their names.
-    Acknowledged writes may be lost for good. Outdated nodes that wait for a silent one count again as well.
+    """Let the empty nodes serve without their data, and return their names. Acknowledged writes may be lost for good.
 
-    ``began_as`` labels them as `RETURNED` (came back without their data) or `NEW` (never used). Never label a wiped
-    server `NEW`: its earlier clients would take that for an undetected data loss, and stop using it.
+    Outdated nodes that wait for a silent one count again as well. Never pass `NEW` for a wiped node: its earlier
+    clients would take that for an undetected loss, and stop using it.
     """
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # A server without metadata (`marker`) has not joined the replicated store yet. Add it now, because the
-        # background task that normally does so may be waiting for all servers to be up.
+        # The maintenance, which normally lets a node join, may be waiting for all nodes to be up.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

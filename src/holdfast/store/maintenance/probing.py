@@ -20,10 +20,7 @@ PROBE_WITHIN_S = 1.0
 
 
 def probe(map: StoreMap) -> Operation[dict[str, ProbeReply]]:
-    """Send a health check to every server of the replicated key-value store that ``map`` describes.
-
-    Return the replies by server name. Servers that do not answer are left out.
-    """
+    """Probe all nodes, and return the replies of those that answer."""
     replies, _ = yield from probe_all(map)
     return replies
 
@@ -31,9 +28,7 @@ def probe(map: StoreMap) -> Operation[dict[str, ProbeReply]]:
 def probe_all(
     map: StoreMap, *, settings: bool = True, only: Sequence[str] = (), now_ms: int = 0
 ) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
-    """Ask all servers of the store, or ``only`` these, for their state. Return the replies and the errors by server."""
-    # A node whose connection broke is asked a second time. `settings` says whether to ask each server for
-    # its eviction policy as well.
+    """Probe all nodes, or ``only`` these. Return the replies and the errors. After a broken connection, ask again."""
     requests = {name: [ProbeNode(map.origin, settings, now_ms)] for name in only or map.servers}
     answers: dict[str, Any] = yield from send_all(requests, PROBE_WITHIN_S)
     broken = {name: requests[name] for name, answer in answers.items() if isinstance(answer, OutcomeUnknown)}
@@ -43,11 +38,7 @@ def probe_all(
 
 
 def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
-    """Return the servers that must not count towards a quorum, for example because their data is too old. Each maps to
-    an exception that says why.
-
-    ``diagnosis`` is the result of a health check of all servers.
-    """
+    """Return the nodes that must not count towards a quorum, each with the reason."""
     found: dict[str, Exception] = {
         name: Misuse(f"the store cannot use node {name}, because that node {why}")
         for name, why in diagnosis.unusable.items()
@@ -68,25 +59,17 @@ SETTINGS_S = 10.0
 
 
 class ProbeMemory:
-    """What a client remembers from earlier health checks of a replicated store's servers: each one's ID
-    and Redis eviction policy.
-
-    A server gets a new ID when it loses its data, so a change of ID reveals the loss.
-    """
+    """The incarnations and eviction policies that a client's earlier probes have shown."""
 
     def __init__(self, health: NodeHealth) -> None:
         self._health = health
-        # For each node: which ID it had when it was last seen with its data intact, and when that was. A node gets a
-        # new ID whenever it loses its data.
+        # For each node, the incarnation with which it was last seen with its data, and when.
         self._served: dict[str, tuple[str, float]] = {}
         self._emptied: dict[str, tuple[str, float]] = {}  # likewise, but when it was first seen empty
         self._policies: dict[str, str] = {}
         self._settings_at = -math.inf
 
     def wants_settings(self, now: float) -> bool:
-        """Return whether this client should ask the Redis servers for their ``maxmemory-policy`` setting again. It does
-        so every `SETTINGS_S` seconds, because an unsafe policy can lose data.
-        """
         return now - self._settings_at >= SETTINGS_S
 
     def with_policies(self, replies: dict[str, ProbeReply], now: float, *, asked: bool) -> dict[str, ProbeReply]:
@@ -97,11 +80,6 @@ class ProbeMemory:
         return {name: reply._replace(evicts=self._policies.get(name, "")) for name, reply in replies.items()}
 
     def remember(self, markers: Mapping[str, NodeMarker], now: float) -> None:
-        """Remember the current ID of each healthy replica, in order to detect data loss later. A replica gets a new ID
-        whenever it loses its data.
-
-        ``markers`` has the IDs and states that the replicas reported at the time ``now``.
-        """
         self._served.update({name: (marker.incarnation, now) for name, marker in markers.items() if counts(marker)})
         for name, marker in markers.items():
             if not counts(marker) and self._emptied.get(name, ("",))[0] != marker.incarnation:
@@ -112,11 +90,6 @@ class ProbeMemory:
         return {name: incarnation for name, (incarnation, _) in self._served.items()}
 
     def history(self, map: StoreMap, now: float) -> NodeHistory:
-        """Return a `NodeHistory` that sums up what this client has seen of the store's servers, as of the time ``now``.
-
-        It says which servers passed a recent health check with no sign of data loss. It also says how long ago each
-        server last missed a write. ``map`` is the store's list of servers.
-        """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
         missed_ms = {name: self._health.missed_s(name) * 1000 for name in map.servers}
         for name, (_, at) in self._emptied.items():

@@ -1,10 +1,7 @@
-"""Anti-entropy repair for the replicated store: copies records to the replicas that lack them, one page at a time.
+"""Anti-entropy: copies records to the nodes that lack them, one page at a time.
 
-A page of keys is read from one server. All servers involved report which version of each key they have. A record is
-then sent only to those that lack it. So each record is sent once, however many servers are scanned.
-
-A copy must not look like a new write, so it keeps its version. Servers may also have a minimum version for writes to a
-key, called its *fence*. The copy carries the highest fence found on any replica.
+A page of keys is read from one node, and all nodes involved report their stamps for it. So each record is sent once,
+however many nodes are scanned. A copy keeps its stamp, and carries the highest fence of any replica.
 
 A value that is on too few nodes and below a fence may never have been acknowledged, and the nodes with that fence
 refuse it. A leftover must not spread. For both, `settle` writes the key again through CASPaxos.
@@ -52,15 +49,13 @@ from ..protocol.background import StoreClient, begin_run
 from .sending import MapOutdated, checked, send, send_all
 
 PAGE = 250
-"""How many records to read per request when scanning a server. Redis handles this many in less than a millisecond."""
+"""How many records one request scans. Redis needs less than a millisecond for them."""
 
 ROUND_BYTES = 1 << 20
-"""The approximate size limit in bytes for one batch of values that is copied between servers."""
+"""The approximate size of one batch of values."""
 
 FIRST_VALUES, MOST_VALUES = 8, 128
-"""The initial and the maximum number of values per batch when copying data between servers. The first batch is small,
-because the sizes of the values are not known yet.
-"""
+"""How many values a batch has. The first is small, because the values' sizes are not known yet."""
 
 TRIES = 5
 """How often `settle` tries before it gives up."""
@@ -70,10 +65,8 @@ class CopyJob(NamedTuple):
     """The source and target nodes of each partition, for `copy_page`."""
 
     map: StoreMap
-    # For each partition (shard), the servers to copy its data from. Every acknowledged write is on at
-    # least one of those servers.
+    # Every acknowledged write of a partition is on at least one of its sources.
     sources: Mapping[int, Sequence[str]]
-    # The nodes to copy to, for each partition. They receive only the records that they lack.
     targets: Mapping[int, Sequence[str]]
     client: StoreClient
     # If False, a target that is no source gets only later records of the keys that it has. The mover brings the rest.
@@ -81,7 +74,7 @@ class CopyJob(NamedTuple):
 
     @property
     def scanned(self) -> list[str]:
-        """The sorted names of all servers that this copy job reads from."""
+        """The names of all sources, sorted."""
         return sorted({name for names in self.sources.values() for name in names})
 
 
@@ -218,9 +211,7 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
 
 
 def next_count(count: int, size: int) -> int:
-    """Return how many values to put in the next batch, given that the last one had ``count`` values of ``size`` bytes
-    in total. Batches grow, but only up to a limit in number and in bytes.
-    """
+    """Return how many values the next batch gets, after one with ``count`` values of ``size`` bytes in all."""
     return max(1, min(MOST_VALUES, 2 * count, ROUND_BYTES * count // max(1, size)))
 
 
@@ -282,11 +273,9 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
 def drop_page(
     map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: int, incarnation: str = ""
 ) -> Operation[CopyPage]:
-    """Delete unwanted keys from the server ``name``, for example after they have moved to another server. Each call
-    handles one batch, starting at ``cursor``.
+    """Delete one page of the node's keys, except in the partitions that it ``keeps``.
 
-    ``keeps(partition)`` returns whether the server should keep the keys of that partition (shard). With an
-    ``incarnation``, a node that has another one by now keeps everything.
+    With an ``incarnation``, a node that has another one by now keeps everything.
     """
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     dropped = [(key, head.stamp) for key, head in scanned.records if not keeps(key.partition)]

@@ -1,8 +1,4 @@
-"""Helpers with which a store's background maintenance makes requests to servers. They turn failures
-and refusals into exceptions.
-
-The helpers are generators that yield the requests. Their caller does the actual I/O.
-"""
+"""Operations that send the requests of maintenance, and turn failures and refusals into exceptions."""
 
 from __future__ import annotations
 
@@ -27,17 +23,15 @@ from ..protocol.background import WITHIN_S
 
 
 class MapOutdated(HoldfastError):
-    """Raised if this client's map (its list of the store's servers) is outdated, because a
-    server has reported a newer one.
-    """
+    """Raised if a node has reported a later epoch than that of this client's map."""
 
 
 class NoAnswer(Unavailable):
-    """Stands for the answer of a server that did not answer in time."""
+    """Stands for the answer of a node that did not answer in time."""
 
 
 def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[dict[str, Any]]:
-    """Send requests to several servers. Return for each server a list of replies, or an error."""
+    """Send requests to several nodes. Return for each node a list of replies, or an error."""
     if not requests:
         return {}
     answers: Answers = yield Round(requests, partial(all_answered, len(requests)), within_s)
@@ -46,19 +40,15 @@ def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[di
 
 
 def send(name: str, request: NodeRequest) -> Operation[Any]:
-    """Send one maintenance request to the store's server ``name``, and return the reply. Raise an error if the server
-    fails or refuses the request.
-    """
+    """Send one request, and return the reply. Raise as `checked` does."""
     return checked(name, (yield from send_all({name: [request]}))[name])[0]
 
 
 def checked(name: str, answer: Any) -> Sequence[Any]:
-    """Return ``answer`` unchanged if it shows that a batch of requests succeeded. Otherwise raise an error.
+    """Return a node's replies if all its requests succeeded.
 
-    ``answer`` comes from the server ``name``. It is a list with one reply per request, or an exception.
-
-    Raise `Unavailable` if the server failed or lost its data, and `MapOutdated` if this client's server list is
-    outdated. Raise `Misuse` if the server belongs to a different key-value store.
+    Raise `Unavailable` if the node failed or lost its data, `MapOutdated` if it has a later epoch, and `Misuse` if it
+    belongs to another store.
     """
     if isinstance(answer, Exception):
         raise Unavailable(f"a request failed on node {name}: {answer}") from answer

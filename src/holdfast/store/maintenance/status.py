@@ -1,7 +1,4 @@
-"""The status report of a replicated store: each server's state, any problems, and which failures the data can survive.
-
-The report is meant for both people and programs.
-"""
+"""The status of a store, for people and programs: each node's state, and which failures the data survives."""
 
 from __future__ import annotations
 
@@ -16,13 +13,11 @@ from .map_cell import ChangeProgress
 from .survey import NodeSurvey
 
 UNMARKED = "lost its memory, or is new"
-"""The text that the status report shows for a server that answers, but is not a member of the store yet. The server is
-either new, or has lost data and not rejoined.
-"""
+"""The state that is shown for a node that answers, but has not joined the store."""
 
 
 class NodeStatus(NamedTuple):
-    """The status of one node (server) of a replicated key-value store.
+    """The status of one node of a store.
 
     - ``state``: "serving", "behind" (it may have missed writes), "empty" (it lost its data), or a text that says
       why the state is unknown.
@@ -49,7 +44,7 @@ class NodeStatus(NamedTuple):
 
 
 class StoreStatus(NamedTuple):
-    """The status of a key-value store and its nodes (servers).
+    """The status of a store and its nodes.
 
     ``progress`` says how far the data has been moved after a change of nodes; it is None if no change is under way.
     ``lost`` names the nodes that lost their data and cannot be restored, because too few other nodes have copies. Their
@@ -63,15 +58,15 @@ class StoreStatus(NamedTuple):
 
     @property
     def well(self) -> bool:
-        """Whether the store is fully healthy: all its servers answer and have all their data,
-        and no data are being moved.
+        """Whether the store is fully healthy: all its nodes answer and have all their data, and no data are being
+        moved.
         """
         well = (node.state == SERVING and not node.trouble and not node.hinted for node in self.nodes)
         return not self.map.moving and all(well)
 
     @property
     def promise(self) -> str:
-        """The store's durability guarantee, as a sentence for users: which writes survive when servers fail."""
+        """The store's durability guarantee, as a sentence for users: which writes survive when nodes fail."""
         map = self.map
         if map.strict and any(node.evicts for node in self.nodes):
             return "Acknowledged writes can be lost, since nodes delete keys when their memory is full."
@@ -105,10 +100,7 @@ class StoreStatus(NamedTuple):
 
 
 def status_of(survey: NodeSurvey, map: StoreMap, progress: ChangeProgress | None) -> StoreStatus:
-    """Build the status report of a replicated key-value store. ``survey`` has the latest probe.
-
-    While data is moving to new servers, ``progress`` says how much has moved.
-    """
+    """Return the status by the latest probe of ``survey``."""
     markers = survey.diagnosis.markers
     empty = [name for name, marker in markers.items() if marker.state == EMPTY]
     lost = tuple(name for name in empty if map.strict and to_fill(map, name, markers) is None)
@@ -117,18 +109,16 @@ def status_of(survey: NodeSurvey, map: StoreMap, progress: ChangeProgress | None
 
 
 def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
-    """Return the store's servers that are down, refuse writes or lack data, each with the reason.
+    """Return the nodes that were down, refused writes or lacked data at the latest probe, each with the reason.
 
-    This is for rolling restarts. An empty result is needed before the next server is stopped, but it is not enough:
-    only a comparison finds the missed writes that nobody has reported.
+    An empty result is not enough to stop the next node: only a comparison finds writes that nobody reported as missed.
     """
-    # No servers are contacted here. `survey` must already have run a health check, and its saved results are used.
     diagnosis, replies = survey.diagnosis, survey.replies
     found: dict[str, str] = {}
     for name, server in map.servers.items():
         reply, marker = replies.get(name), diagnosis.markers.get(name)
         if server.weight == 0 and not map.moving:
-            continue  # a node with weight 0 stores no data, so its state does not matter
+            continue  # it keeps no data
         if reply is None:
             found[name] = f"does not answer: {str(survey.silent.get(name, '')).removeprefix(f'node {name}: ')}"
         elif name in diagnosis.unusable:

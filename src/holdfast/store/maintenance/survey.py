@@ -28,12 +28,11 @@ class NodeSurvey:
         self.diagnosis = Diagnosis([], {}, {}, {})
         """The result of the last check of all nodes."""
         self.replies: dict[str, ProbeReply] = {}
-        """Each server's reply to the latest health check, by server name."""
         self.silent: dict[str, Exception] = {}
-        """The servers that did not answer the latest health check, each with its error."""
+        """The nodes that did not answer the last probe, each with its error."""
         self.probed_at = 0.0
         self._memory = ProbeMemory(access.health)
-        self._warnings: dict[str, str] = {}  # the last warning logged about each node or topic, to avoid repeats
+        self._warnings: dict[str, str] = {}  # the last one for each node or topic
 
     @property
     def writable(self) -> list[str]:
@@ -41,9 +40,7 @@ class NodeSurvey:
         return [name for name in self.diagnosis.markers if not self.replies[name].refuses]
 
     async def probe(self) -> None:
-        """Run a health check on all servers of the replicated store. Work out which tasks are needed, such as
-        restoring a server's lost data.
-        """
+        """Probe all nodes, and diagnose what they need."""
         access, health = self._access, self._access.health
         asked_at = access.now()
         settings = self._memory.wants_settings(asked_at)
@@ -71,8 +68,7 @@ class NodeSurvey:
             health.probe_answered(name)
         for need in diagnosis.needs:
             if need.what in (DELIVER, MISSED):
-                # This server has missed writes, so avoid reading from it for a while. Each health check extends that
-                # time until the server has caught up. Three check intervals leave room for a late check.
+                # Each probe extends this until the node has caught up. Three intervals leave room for a late probe.
                 health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
@@ -103,7 +99,7 @@ class NodeSurvey:
         return {name: reply for name, reply in replies.items() if name not in silent}
 
     def warn(self, name: str, what: str) -> None:
-        """Log a warning about a server, unless it equals the last one."""
+        """Log a warning about a node, unless it equals the last one."""
         if self._warnings.get(name) != what:
             self._warnings[name] = what
             log.warning("store %s needs attention: %s", self._access.map.name, what)

@@ -1,17 +1,17 @@
 """The Lua that the store's scripts share. `packing` has their keys and arguments, and `node.StoreNode` does the same.
 
-All Redis keys of a store begin with ``holdfast:store:NAME:``, with colons in the name escaped. After that
-prefix comes one of these:
+All Redis keys of a store begin with ``holdfast:store:NAME:``, with colons in the name escaped. After that prefix comes
+one of these:
 
-- ``node``: the server's status record (`NodeMarker`).
+- ``node``: the `NodeMarker`.
 - ``beats``: a Redis hash from the names of this node and of some others to their `NodeBeat`.
 - ``00ff:KEY``: the record of a user's key. Here 00ff is the key's partition number, in hex.
 - ``expiring``: a sorted set of the keys with large values that expire, by the time at which each may be freed.
-- ``hints:NODE``: a Redis hash of writes that the server NODE missed, kept here for later delivery.
-- ``hinted``: the set of servers for which such writes are kept.
+- ``hints:NODE``: a Redis hash of the hints for NODE.
+- ``hinted``: the set of nodes for which there are hints.
 - ``turn:00ff:KEY``: the queue of clients waiting to update a key. Each entry has a client ID and an expiry time.
 - ``swept``: where the probes of a full server go on looking for memory to free.
-- ``none``: a key that never exists. The health check uses it to test whether the server accepts writes.
+- ``none``: a key that never exists. The probe uses it to test whether the server accepts writes.
 
 The connection appends the server's run ID to the arguments of every script. A script refuses with
 ``{'-', why, detail}``, and answers ``{'L', data}`` for data of another layout.

@@ -6,14 +6,11 @@ from collections.abc import Callable, Iterable
 
 
 class MemoryKeyValues:
-    """In-memory storage for the keys and values of one server of the key-value store, used in
-    tests and in the simulator.
-    """
+    """The `KeyValues` of one node, in memory."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
-        # Keys are grouped into named spaces. This maps a space's name, and then a key, to (row
-        # number, value, expiry time).
+        # Maps a space, and then a key, to (row number, value, expiry time).
         self._spaces: dict[str, dict[bytes, tuple[int, bytes, int]]] = {}
         self._last_number = 0
 

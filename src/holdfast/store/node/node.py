@@ -1,4 +1,4 @@
-"""The server side of the replicated store, implemented in Python. It executes requests such as reads and writes.
+"""What a node does, in Python, on any `KeyValues`. SQLite nodes and the simulator use it.
 
 The data is kept in any object with the `KeyValues` interface. Nodes that are SQLite files use this code, and
 so does the test simulator.
@@ -67,14 +67,14 @@ from ..data.requests import (
 )
 
 RECORDS, EXPIRING, ITSELF, BEATS, TURNS, HINTS = "records", "expiring", "node", "beats", "turns", "hints:"
-"""The namespaces in a store server's local storage:
+"""The spaces of a node's storage:
 
 - `RECORDS`: the users' keys and values.
 - `EXPIRING`: for each large value that expires, when it may be replaced by a tombstone.
-- `ITSELF`: the server's own status.
+- `ITSELF`: the marker.
 - `BEATS`: its own `NodeBeat`, and copies of those of other nodes.
-- `TURNS`: the queues of clients that are waiting to update a key.
-- `HINTS`, followed by another server's name: writes that the other server missed, held here for later delivery.
+- `TURNS`: the queues of clients that wait to update a key.
+- `HINTS`, followed by a node's name: the hints for that node.
 """
 
 _MARKER = b"node"
@@ -90,9 +90,7 @@ class KeyValues(Protocol):
         ...
 
     def put(self, space: str, key: bytes, value: bytes, until_ms: int) -> None:
-        """Store ``value`` under ``key`` in the namespace ``space``. It expires at the time
-        ``until_ms``, or never if that is 0.
-        """
+        """Store a value that expires at ``until_ms``, or never for 0."""
         ...
 
     def until_ms(self, space: str, key: bytes) -> int:
@@ -104,15 +102,14 @@ class KeyValues(Protocol):
         ...
 
     def scan(self, space: str, cursor: int, limit: int) -> tuple[int, Iterable[tuple[bytes, bytes]]]:
-        """Return a cursor for the next call, and one page of the keys and values in the namespace ``space``.
+        """Return the next cursor and one page. The cursor 0 begins a scan, and marks its end.
 
-        Pass the cursor 0 for the first page. A returned cursor of 0 marks the last page. Every key that exists
-        throughout the scan is returned.
+        Every key that exists throughout the scan is returned.
         """
         ...
 
     def count(self, space: str) -> int:
-        """Return the number of keys in the namespace ``space``."""
+        """Return the number of keys in a space."""
         ...
 
     def spaces(self) -> Iterable[str]:
@@ -121,7 +118,7 @@ class KeyValues(Protocol):
 
 
 class StoreNode:
-    """One server of a key-value store, which carries out requests. The caller wraps each in a transaction."""
+    """One node, which carries out requests. The caller wraps each in a transaction."""
 
     def __init__(self, storage: KeyValues, now_ms: Callable[[], int], run_id: str = SYNCED) -> None:
         self.run_id = run_id

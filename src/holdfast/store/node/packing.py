@@ -1,4 +1,4 @@
-"""Encodes the store's request objects as Redis commands, and parses Redis's replies into the store's reply objects."""
+"""Encodes a store's requests as Redis commands, and parses the replies."""
 
 from __future__ import annotations
 
@@ -53,7 +53,6 @@ def key_prefix(name: str) -> bytes:
 
 
 def pack(name: str, request: NodeRequest) -> PackedRequest:
-    """Encode a request to a server of the store as Redis commands."""
     return _PACKERS[type(request)](key_prefix(name), request)
 
 
@@ -89,8 +88,7 @@ def _read_records(prefix: bytes, request: ReadRecords) -> PackedRequest:
     if request.heads:
         last = b"$%d\r\n%d\r\n" % (len(str(HEAD_BYTES - 1)), HEAD_BYTES - 1)
         bodies = [b"*4\r\n$8\r\nGETRANGE\r\n$%d\r\n%b\r\n$1\r\n0\r\n%b" % (len(key), key, last) for key in keys]
-        # Read the key `marker` after all the others. It always exists on a working server, so if it is missing, the
-        # server was wiped and the earlier results cannot be trusted.
+        # The marker is read last: if it is missing, the node was wiped, and the earlier results cannot be trusted.
         return PackedRequest((*bodies, b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(marker), marker)), _parse_heads)
     body = b"*%d\r\n$4\r\nMGET\r\n%b" % (len(keys) + 2, b"".join(map(bulk, (*keys, marker))))
     return PackedRequest((body,), _parse_records)
@@ -150,7 +148,7 @@ _OUTCOMES = {ord("k"): KEPT, ord("n"): NEWER, ord("f"): FENCED}
 
 
 def _parse_write(reply: Any) -> WriteReply:
-    if len(reply) == 2:  # a reply with only two elements means that the node accepted every write
+    if len(reply) == 2:  # the node accepted every write
         return WriteReply(reply[0].decode(), [KEPT] * len(reply[1]), [None] * len(reply[1]))
     outcomes = [_OUTCOMES[letter] for letter in reply[1]]
     stamps = iter(reply[2:])

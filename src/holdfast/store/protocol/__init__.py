@@ -1,1 +1,1 @@
-"""The client side of the replicated store's protocol: quorum reads and quorum writes. No I/O."""
+"""A client's quorum reads and writes. No I/O."""

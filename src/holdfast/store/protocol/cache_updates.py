@@ -1,16 +1,11 @@
-"""Read-modify-write updates, such as incrementing a number, for a store that is a cache or has only one
-replica. This module does no I/O.
+"""Updates in a cache, or a store with one replica, where no quorum decides between them. No I/O.
 
-Other stores use a quorum to decide which of two concurrent updates wins. Here, one replica decides. The replicas of
-each key have a fixed order, and the first one acts as the key's primary.
+The first of a key's nodes is its primary. A client that has read counter 7 sends its value there with counter 8, and
+the primary then refuses any other write with that counter. The other clients read again and retry. Each accepted write
+is then copied to the other replicas.
 
-A client reads the key at, say, version 7, and sends the new value to the primary as version 8. The primary then refuses
-any other write of version 8. So if several clients have read the same value, only the first write succeeds. The other
-clients read again and retry. Each accepted write is then copied to the key's other replicas.
-
-If the primary does not answer for a second, the next replica stands in until it is back. For a few seconds after a
-replica fails or returns, clients may disagree about which one is the primary. Two concurrent updates may then go to
-different replicas, and both may be accepted.
+If the primary does not answer for a second, the next replica stands in. For a few seconds after a node fails or
+returns, clients may disagree about the primary, and two concurrent updates may both be accepted.
 """
 
 from __future__ import annotations
@@ -28,54 +23,35 @@ from .read_poll import QuorumPoll, ReadPoll
 from .write_polls import WritePoll
 
 FIRST_WAIT_S = 1.0
-"""How many seconds an update waits for a key's primary replica before it fails over to the next one.
-
-A replica that is merely slow must not cause a failover. Otherwise two clients could send conflicting
-updates to different replicas.
-"""
+"""How long an update waits for the primary. If a merely slow one were passed over, updates could conflict."""
 
 PATIENCE = 20
-"""The factor by which the usual timeout is multiplied for requests to a key's primary replica.
-
-An update needs the reply of that one server, so it is worth waiting longer. This costs little, because a server that is
-down refuses the connection at once.
-"""
+"""The factor for the timeout of requests to the primary. A node that is down still refuses the connection at once."""
 
 QUICK_TRIES = 4
-"""How many attempts an update makes without pausing when other clients keep changing the same key. After that, it
-pauses before each attempt.
-"""
+"""How many attempts an update makes before it begins to pause between them."""
 
 WRITER_SHIFT = 26
-"""A right shift, in bits, that gives read-modify-write updates a small writer ID.
-
-The writer ID is a random number that breaks ties between concurrent writes: the higher ID wins. With a small ID, an
-update loses against a concurrent plain write. So it cannot overwrite a value that it never read. Imported values have
-even smaller IDs, so an update still wins against them.
+"""Gives updates a small writer ID, so that they lose a tie against a plain write whose value they never read. They
+still win against imported values, whose IDs are smaller.
 """
 
 
 def update(
     run: OperationRun, key: RecordKey, change: Callable[[Record, WriteStamp], Record | None]
 ) -> Operation[Record | None]:
-    """Update ``key`` in a cache or single-replica store: read it, compute a new value with ``change``, and write that.
-    Retry if another client has changed the key in between.
+    """Read ``key``, and write ``change(record, next_stamp)``. Retry if another client has changed it in between.
 
-    No quorum is needed to detect such conflicts, because all updates of a key go to the same replica. ``run`` sends the
-    requests and tracks the deadline.
+    If ``change`` returns None, write nothing and return None.
     """
-    # The callback `change(current_record, next_version)` returns the record to write, and is called again on each
-    # retry. It can cancel the update by returning None, and the result is then None.
     tries, is_dated = 0, False
     while True:
         first, records = yield from _read_copies(run, key)
         present, newest = records[first], newest_of(records.values())
         if present.stamp != newest.stamp:
-            # Every update of a key goes through its primary replica, `first`. Another replica has a newer value, so
-            # bring the primary up to date before applying the update.
+            # Another replica has a newer value, so the primary gets that first.
             if newest.stamp < present.fence:
-                # The primary rejects any write with a version below its `fence`. So resend the same value
-                # under a new, higher version.
+                # The primary's fence refuses the old stamp.
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
         elif present.stamp == NONE and len(records) < run.context.map.replicas and not is_dated:
@@ -110,10 +86,7 @@ def update(
 
 
 def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict[str, Record]]]:
-    """Read a key from all its servers.
-
-    Raise `Unavailable` if no server answers.
-    """
+    """Return the key's primary, and the records of its nodes. Raise `Unavailable` if none answers."""
     context = run.context
     health, sets = context.health, context.map.sets(key.partition)
     names = list(dict.fromkeys(name for names in sets for name in names))
@@ -133,10 +106,7 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
 
 
 def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> Operation[bool]:
-    """Write ``record`` to the server ``name``, and return whether the server accepted it.
-
-    Raises `OutcomeUnknown` if a reply was lost, so that it is unknown whether the record was written.
-    """
+    """Return whether the node accepted the record. Raise `OutcomeUnknown` if a reply was lost."""
     poll = _NodeWrite(name, key, record)
     yield from run.settle(poll)
     if poll.accepted is None or (poll.unknown and not poll.accepted):
@@ -147,11 +117,7 @@ def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> O
 
 
 class _CopiesPoll(ReadPoll):
-    """A read of one key from all its replicas, as the first step of a read-modify-write update.
-
-    The first server in ``names`` is the key's primary, and will receive the update. Its reply is required. The other
-    replicas are asked in case they have a newer value, but the read waits only briefly for them.
-    """
+    """A read of one key that needs the first of ``names``, and waits briefly in case the others have a newer value."""
 
     hedges = False
 
@@ -176,8 +142,7 @@ class _CopiesPoll(ReadPoll):
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         super()._count(name, replies)
-        # `_fallback` holds the values read from replicas that may be stale. Including them does no harm, because the
-        # value with the newest version wins.
+        # Nodes that may be stale do no harm here, because the newest record wins.
         for node, keys, records in self._fallback:
             self._add(node, keys, records)
         self._fallback.clear()
@@ -192,17 +157,16 @@ class _CopiesPoll(ReadPoll):
 
 
 class _NodeWrite(QuorumPoll):
-    """A write of one value to one server."""
+    """A write of one record to one node."""
 
-    # Wait `patience` times longer than usual for the server's reply before resending a write. Resending is a last
-    # resort, because it can leave the client unsure whether the write took effect.
+    # Resending is the last resort, because it can leave the outcome unknown.
     patience = PATIENCE
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
         super().__init__()
-        # Whether the server accepted the write, or None until it has answered.
+        # None until the node has answered.
         self.accepted: bool | None = None
-        # True if an earlier attempt got no reply. The server may have stored the value then, even if it refuses now.
+        # Whether an earlier attempt got no reply. The node may have stored the value then, even if it refuses now.
         self.unknown = False
         self._name, self._written = name, (key, record)
         self._began_with: StoreMap | None = None
@@ -210,8 +174,7 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # If the list of servers has changed since this write began, the target server may no longer own the key. Fail
-        # the write in that case, by setting `accepted` to False.
+        # If the map has changed, the node may no longer keep the key, so the write fails.
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
@@ -240,14 +203,10 @@ class _NodeWrite(QuorumPoll):
 
 
 class _CopyPoll(WritePoll):
-    """A quorum write that replicates a value from a key's primary replica to the other replicas.
-
-    The primary has already stored the value, and counts towards the quorum.
-    """
+    """A write to the other replicas of a record that the primary has stored. The primary counts towards the quorum."""
 
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:
         super().__init__([(key, record)])
-        # The name of the primary replica, which has already stored the record.
         self._accepted_by = first
 
     def begin(self, map: StoreMap) -> None:

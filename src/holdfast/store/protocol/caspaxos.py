@@ -1,17 +1,11 @@
-"""CASPaxos (Rystsov 2018), the consensus protocol that the replicated store runs for a single key. No I/O.
+"""CASPaxos (Rystsov 2018) for one key: for conditional writes, for tokens, and for plain writes that were fenced.
 
-It is used for conditional writes, and for reads and writes with a fencing token. An ordinary write also falls back on
-it when servers have refused that write as outdated.
+- Prepare: the client raises the key's fence on a write quorum, whose nodes return their records.
+- Write: it writes with exactly the stamp of that fence, so directly after the newest of those records. An older
+  write that has not reached a quorum yet can no longer reach one.
 
-An operation has two phases:
-
-- Prepare: the client picks a new version number, called the key's *fence*. A write quorum of servers promises to refuse
-  writes with a lower version. The servers also return their records of the key.
-- Write: the client writes with exactly that version number. So its write comes directly after the newest of those
-  records. An older write that has not reached a quorum yet can no longer reach one.
-
-A refused write may still be stored on some servers, and a later operation may pick it up from there. So a retry runs
-the prepare phase again, and compares the newest record with the refused write:
+A refused write may still be on some nodes, where a later operation may pick it up. So a retry prepares again, and
+compares the newest record with the refused write:
 
 - If they are the same, the write has succeeded after all.
 - If the record is older, the write has not reached a quorum. The new fence keeps it from ever reaching one.
@@ -30,14 +24,9 @@ from .write_polls import VoteCount
 
 
 class ConditionalWrite:
-    """A pending write to a key of the store that takes effect only if the key's current record meets a
-    condition, as in a compare-and-swap.
+    """A write that takes effect only if ``expects`` accepts the key's newest record. Otherwise ``conflict`` is set.
 
-    The condition is the callback ``expects``, which gets the key's newest record. If it returns False, nothing is
-    written, and the attribute ``conflict`` becomes True.
-
-    The callback can also compute the new value from that record. It then sets the attributes ``value`` and
-    ``expires_ms`` of the `ConditionalWrite`.
+    ``expects`` may also set ``value`` and ``expires_ms`` from that record.
     """
 
     def __init__(
@@ -52,32 +41,21 @@ class ConditionalWrite:
         self.token = token
         self.expects = expects
         self.conflict = False
-        # The version numbers of earlier attempts at this write that may have taken effect. If a retry finds the key at
-        # one of these versions, the write has already succeeded.
+        # The stamps of earlier attempts that may have taken effect.
         self._tried: list[WriteStamp] = []
 
     @property
     def may_be_stored(self) -> bool:
-        """Whether some server may have stored the new value during an earlier attempt at this conditional write, even
-        though that attempt failed.
-        """
+        """Whether a failed attempt may have left the value on some node."""
         return bool(self._tried)
 
     def refused(self, stamp: WriteStamp, votes: VoteCount) -> None:
-        """Record that one try of this conditional write failed to reach a quorum of replicas.
-
-        ``stamp`` is the version that it tried to write. ``votes`` shows which replicas accepted or refused it.
-        """
-        # A write that missed its quorum may still take effect. Remember its version number, so that a retry can detect
-        # that and avoid writing twice.
+        """Note an attempt that missed its quorum. It may still take effect, and a retry must not write twice."""
         if not votes.nowhere:
             self._tried.append(stamp)
 
     def may_replace(self, newest: Record) -> bool:
-        """Return whether this compare-and-set still has to write its value, given the key's current record ``newest``.
-
-        It does not if the comparison fails, which also sets ``self.conflict``. Nor does it if an earlier attempt has
-        already written the value.
+        """Return False if the condition fails, or an earlier attempt has written the value.
 
         Raise `OutcomeUnknown` if an earlier attempt's outcome cannot be determined.
         """
@@ -142,12 +120,7 @@ def rewrite(run: OperationRun, key: RecordKey, highest: WriteStamp, awaited: fro
 
 
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
-    """Apply the conditional write ``change`` to ``key``, using the CASPaxos consensus protocol. ``run`` sends the
-    requests. ``highest`` is the key's highest version seen so far.
-
-    Raise `StaleToken` if the write has an outdated fencing token, because a later lock holder
-    has already accessed the key.
-    """
+    """Apply ``change`` above ``highest``. Raise `StaleToken` if the key was already accessed with a higher token."""
     try:
         return (yield from _write(run, key, change, highest))
     except StaleToken as stale:
@@ -182,7 +155,6 @@ def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest:
             if votes.won:
                 return record
         yield from run.pause()
-        # This attempt failed because another client wrote the key concurrently. Read the key's current versions from
-        # the servers, so that the next attempt can use a higher one.
+        # Another client wrote the key meanwhile, and the next attempt has to exceed its stamp.
         (heads,) = yield from run.read([key], heads=True)
         highest = highest_stamp(heads.values(), votes.highest)

@@ -1,10 +1,7 @@
-"""The fast read path for a store that is used as a cache: each key is read from one server, in one round trip.
+"""The fast reads of a cache: each key is read from one node, in one round.
 
-A key falls back on the regular read in `RegisterProtocol` in these cases:
-
-- Its server does not answer, has lost its data, or was last repaired long before the others.
-- Its server and this client have different versions of the store's server list.
-- The key is being moved to other servers.
+A key falls back on `RegisterProtocol` if its node does not answer, has lost its data, lags or has another epoch, or
+while data is moving.
 """
 
 from __future__ import annotations
@@ -24,21 +21,14 @@ from ..transport.node_health import NodeHealth
 from .register import RegisterProtocol
 
 MISSED: Final[Any] = object()
-"""A sentinel meaning that reading a key from a single replica has failed. The caller must then do a regular read."""
+"""The result of a fast read that failed. The caller then does a regular read."""
 
 MOST_MARKERS = 64
-"""How many already checked server status records to remember.
-
-Every read reply includes the server's status record, and remembering it saves parsing it again. Each server's record
-changes every few minutes, so old ones would pile up without a limit.
-"""
+"""How many checked markers are remembered, to save parsing them. Each node's marker changes every few minutes."""
 
 
 class FastReads:
-    """The fast read path of a store that is configured as a cache, where one server's answer per key is enough."""
-
-    # `spread` turns on load balancing: each read picks one of the key's replicas at random, with a bias towards fast
-    # ones. Without it, a key is always read from the same replica.
+    """The fast reads of one client. With ``spread``, each picks a replica at random, and prefers fast ones."""
 
     def __init__(self, registers: RegisterProtocol, health: NodeHealth, *, spread: bool) -> None:
         self._registers, self._health, self._spread = registers, health, spread
@@ -49,9 +39,7 @@ class FastReads:
 
     @property
     def available(self) -> bool:
-        """Whether the fast read path, which asks only one server per key, can be used now. It cannot while data
-        is moving between servers.
-        """
+        """Whether fast reads can be used, which they cannot while data is moving."""
         map = self._registers.map
         if map is not self._map:
             self._map, self._available = map, not map.moving
@@ -60,11 +48,7 @@ class FastReads:
         return self._available
 
     def get(self, until: float, key: bytes, now_ms: int) -> Operation[Any]:
-        """Try to read ``key`` from a single replica, and return its value. Give up at the deadline ``until``.
-
-        Return None if the key has no value, or if the value has expired by the time ``now_ms``. Return `MISSED` if no
-        replica gave a usable reply. The caller must then do a regular read.
-        """
+        """Return the value, None if there is none, or `MISSED` if no node gave a usable reply."""
         map, health = self._registers.map, self._health
         health.count_request()
         partition = xxh64(key) % map.partitions
@@ -88,12 +72,7 @@ class FastReads:
     def get_many(
         self, until: float, keys: Mapping[K, bytes], now_ms: int, found: dict[K, bytes]
     ) -> Operation[dict[K, bytes]]:
-        """Read each of ``keys`` from only one of its replicas, and add the values to ``found``.
-
-        Return the keys for which this failed. The caller must read those from a quorum of servers.
-
-        ``until`` is the deadline for the read. Values that have expired by the time ``now_ms`` are left out.
-        """
+        """Add the keys' values to ``found``, and return the keys that need a regular read."""
         map, health = self._registers.map, self._health
         health.count_request()
         order = health.quickest if self._spread else None if health.all_well else health.order
@@ -125,13 +104,7 @@ class FastReads:
         return {key: keys[key] for group, _ in groups.values() for key in group}
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
-        """Return the reply of the replica ``name`` to a cache read, or None if the reply cannot be trusted.
-
-        ``answer`` is an exception, or a list that holds the reply. A replica is trusted only if it is up to date and
-        has the same server list, ``map``, as this client.
-        """
-        # The replica may have missed a write while this read was in flight, so its reply could be stale. Check that it
-        # still counts as up to date.
+        """Return the reply if the node has this epoch and is up to date. It may have missed a write during the read."""
         reply: Any = None if isinstance(answer, Exception) or not self._health.is_current(name) else answer[0]
         if type(reply) is not ValuesReply or reply.marker is None or map is not self._map:
             return None

@@ -1,11 +1,7 @@
-"""The retry loop for the store's quorum reads and writes. It repeats requests until enough servers have answered or
-time runs out, and builds the error message for a failure.
+"""Repeats the requests of a `QuorumPoll` until enough nodes have answered, and builds the error if time runs out.
 
-One such read or write is called a *poll* (`QuorumPoll`). Servers that do not answer are asked again after growing
-pauses, within the client's retry budget.
-
-A server may report that the store's list of servers has changed. The client then loads the new list, and
-starts the poll again with it.
+The pauses grow, and retries stay within the client's budget. If a node reports a later epoch, the client loads the new
+map and starts the poll again.
 """
 
 from __future__ import annotations
@@ -29,27 +25,19 @@ from .write_polls import FencePoll, KeyedRecord, VoteCount, WritePoll
 FIRST_PAUSE_S, MOST_PAUSE_S = 0.004, 0.1
 
 LONGER = 1.5
-"""The factor by which a request's timeout grows with each retry. With a fixed timeout, a slow server
-might never answer in time.
-"""
+"""The factor by which the timeout grows with each retry, so that a slow node can answer at last."""
 
 NO_REQUESTS: NodeRequests = {}
 
 TRIAL_EVERY_S, TRIAL_S = 1.0, 0.1
-"""The interval and the timeout, in seconds, for testing whether servers that are down have come back. They apply only
-with the store's option ``fail_fast``.
-"""
+"""With ``fail_fast``: how often, and for how long, to try whether nodes that are down have come back."""
 
 PARTLY_S = 0.5
-"""The shortened timeout, in seconds, for an operation on a key that has some servers down but can still reach a quorum.
-It applies only with the store's option ``fail_fast``.
-"""
+"""With ``fail_fast``: the timeout for a key that has some nodes down, but can still reach a quorum."""
 
 
 class PollingContext:
     """What all operations of one client share."""
-
-    # With `fail_fast`, operations wait only briefly for a node on which an earlier operation has timed out.
 
     def __init__(
         self,
@@ -66,23 +54,15 @@ class PollingContext:
         self.random = random
         self._fail_fast = fail_fast
         self.given_up: frozenset[str] = frozenset()
-        """The servers that count as down: they were failing when an operation timed out, and have not answered since.
-        They are tracked only if the store's option ``fail_fast`` is set.
-        """
+        """With ``fail_fast``: the nodes that were failing when an operation timed out, and have not answered since."""
         self.passed_over: frozenset[str] = frozenset()
-        """The servers to skip when choosing a key's primary replica for a read-modify-write update.
-
-        A server is added when it fails to answer as the primary. It is removed once it answers some other
-        request, such as a health check.
-        """
+        """The nodes that failed to answer as the primary of an update, until they answer some other request."""
         self._trials_fail = False
         self._trial_at = 0.0
 
     def give_up(self) -> None:
-        """Record that a store operation has failed because some servers did not answer.
-
-        If the store's option ``fail_fast`` is set, later operations wait only briefly for those servers.
-        Otherwise this does nothing.
+        """Note that an operation has timed out. With ``fail_fast``, later ones wait only briefly for the
+        silent nodes.
         """
         if self._fail_fast:
             self._trials_fail = bool(self.given_up)
@@ -90,24 +70,16 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return a shortened timeout, in seconds, for a read or write of ``keys`` when some of their replicas are down.
-        Return None if all are up.
+        """Return a shorter timeout if some nodes of ``keys`` are given up, and otherwise None.
 
-        With at least ``needed`` replicas up, a quorum is possible and the timeout is `PARTLY_S`. With fewer, it is very
-        short, or 0 for "do not try".
+        It is `PARTLY_S` if ``needed`` nodes are left. With fewer it is `TRIAL_S`, or 0 for "do not try".
         """
-        # Some of the servers that this client had given up on may have recovered, so stop counting those as down.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
-            # Enough replicas are up for a quorum. If all are up, keep the normal timeout (None). If some are down, use
-            # a shorter one (`PARTLY_S`), because the option `fail_fast` asks for no long waits during an outage.
             return None if all(map(self.given_up.isdisjoint, sets)) else PARTLY_S
-        # Too many replicas are down for a quorum. Give the request a very short timeout, `TRIAL_S`, just to test
-        # whether they are back.
         if self._trials_fail:
-            # The servers were still down at the last try. Until the next try is due, return a timeout of 0, which
-            # makes requests fail at once.
+            # The last trial failed too, so requests fail at once until the next one is due.
             if self.health.now() < self._trial_at:
                 return 0.0
             self._trial_at = self.health.now() + TRIAL_EVERY_S
@@ -118,12 +90,7 @@ class PollingContext:
         return OperationRun(self, until)
 
     def next_stamp(self, highest: WriteStamp, token: int | None = None) -> WriteStamp:
-        """Return the version for a new write to a key. It is higher than ``highest``, the highest
-        version seen for that key.
-
-        ``token`` is the writer's fencing token, if any. Raise `StaleToken` if the key was
-        already used with a higher one.
-        """
+        """Return a stamp above ``highest``. Raise `StaleToken` if that has a higher token than ``token``."""
         if token is None:
             token = highest.token
         elif highest.token > token:
@@ -141,10 +108,7 @@ class PollingContext:
         return max(highest.counter + 1, (self.wall_ms() - GRACE_MS // 4) * 1000)
 
     def rewritten(self, record: Record, stamp: WriteStamp) -> Record:
-        """Return a copy of ``record`` with the newer version ``stamp``.
-
-        A Paxos round writes such a copy to make all replicas of a key agree on its current value.
-        """
+        """Return ``record`` under the later ``stamp``, which CASPaxos writes to make the replicas agree."""
         now_ms = self.wall_ms()
         if record.value_at(now_ms) is None:
             # The tombstone is dated now, so that no write that it is meant to shut out outlives it.
@@ -199,11 +163,9 @@ class OperationRun:
         return OperationRun(self.context, self._until - self.left_s / 2, self._without | doubted)
 
     def write(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
-        """Write ``records`` to their replicas. For each record, return a `VoteCount`, which says whether a
-        quorum of servers accepted it.
+        """Write records, and return the votes on each.
 
-        If too few servers answer, raise one of two errors. `Unavailable` means that nothing was written.
-        `OutcomeUnknown` means that something may have been written.
+        If too few nodes answer, raise `Unavailable` if nothing was written, and otherwise `OutcomeUnknown`.
         """
         self.check_reachable((key for key, _ in records), self.context.map.write)
         poll = WritePoll(records)
@@ -217,11 +179,7 @@ class OperationRun:
         return poll.votes
 
     def write_back(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
-        """Do a read repair: write the newest ``records`` that a read has found back to the replicas,
-        so that a quorum has them.
-
-        Raise `Unavailable` if too few servers answer.
-        """
+        """Write back the newest records that a read has found. Raise `Unavailable` if too few nodes answer."""
         try:
             return (yield from self.write(records))
         except OutcomeUnknown as unknown:
@@ -249,16 +207,11 @@ class OperationRun:
         yield from self.sleep(pause_s)
 
     def sleep(self, delay_s: float) -> Operation[None]:
-        """Wait for ``delay_s`` seconds, or until this operation's deadline if that comes first."""
+        """Wait for ``delay_s``, but not beyond the deadline."""
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Shorten the timeout of this read or write if any replica of ``keys`` is known to be down. This applies only
-        with the option ``fail_fast``.
-
-        Raise `Unavailable` if trying is pointless: fewer than ``needed`` replicas are up, and a recent
-        request failed for that reason.
-        """
+        """With ``fail_fast``, shorten the deadline by `PollingContext.try_s`, or raise `Unavailable` at once."""
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
             if try_s == 0:
@@ -308,8 +261,7 @@ class OperationRun:
             if tries or not health.may_retry():
                 yield from self.pause()
                 if self.left_s <= 0:
-                    # The deadline passed during the pause, so do not retry: the retry could take effect although its
-                    # reply would come too late.
+                    # A retry could take effect although its reply would come too late.
                     self._give_up(poll, map)
                     return
             tries += 1
@@ -334,19 +286,14 @@ class OperationRun:
 
     @property
     def left_s(self) -> float:
-        """Return how many seconds are left for this operation."""
         return self._until - self._health.now()
 
     def failed(self, kind: type[HoldfastError], what: str, poll: QuorumPoll) -> HoldfastError:
-        """Build the exception, of the class ``kind``, for an operation that failed to reach a quorum.
-
-        Its message has the store's name, the text ``what``, and the reason why each missing server gave no answer. The
-        reasons come from ``poll``, the failed read or write.
-        """
+        """Return the error for a poll without a quorum, with the reason of each node that is lacking."""
         map = self.context.map
         troubles = {name: poll.troubles.get(name) for name in sorted(poll.lacking)}
         if kind is Unavailable and any(isinstance(trouble, Misuse) for trouble in troubles.values()):
-            kind = Misuse  # A server is misconfigured, so retrying would not help.
+            kind = Misuse  # A node is misconfigured, so retrying would not help.
         reasons = [str(trouble) for trouble in troubles.values() if trouble is not None]
         reasons = reasons or [f"node {name} did not answer in time" for name in troubles]
         if any(isinstance(trouble, ForgotData) for trouble in troubles.values()):
@@ -355,7 +302,7 @@ class OperationRun:
 
 
 def newer(ours: StoreMap, other: StoreMap) -> StoreMap:
-    """Return the more recent of two versions of a store's server list, or ``ours`` if neither is more recent."""
+    """Return the later of two maps, or ``ours`` if neither is later."""
     return other if (other.epoch, len(other.done)) > (ours.epoch, len(ours.done)) else ours
 
 

@@ -1,12 +1,7 @@
-"""Quorum reads in the replicated store: which servers to ask, whose replies count, and when there are enough. No I/O.
+"""Quorum reads: which nodes to ask, whose replies count, and when there are enough. No I/O.
 
-A server's reply counts only if all of these are true:
-
-- The server belongs to this store.
-- It has the same version of the store's server list as the client.
-- It still has every write that it ever acknowledged. After losing its data, it counts again only once the data has been
-  copied back from other servers.
-- It was not away for so long that it may have values whose tombstones are gone (`data.ages`).
+A reply counts only if the node belongs to this store, has the client's epoch, still has every write that it
+acknowledged (or was filled since), and is not outdated (`data.ages`).
 """
 
 from __future__ import annotations
@@ -36,20 +31,18 @@ from ..data.requests import (
 )
 from ..transport.node_health import NodeHealth
 
-# A server sends the same encoded status record with almost every reply to a read, so cache the result of decoding it.
+# A node sends the same marker with almost every reply.
 _unpack_marker = lru_cache(maxsize=256)(markers.unpack)
 
 _RESULTS = frozenset((RecordsReply, WriteReply, FenceReply))
 
 
 class ForgotData(Unavailable):
-    """An error that explains why a replica's reply does not count towards a quorum: the replica has lost its data,
-    or is new and has none yet.
-    """
+    """The reason why a node has no vote: it has lost its data, or is new."""
 
 
 class LaterEpoch(Exception):
-    """Raised if a server reports a later epoch (version of the store's list of servers) than this client knows."""
+    """Raised if a node reports a later epoch than this client knows."""
 
     def __init__(self, epoch: int) -> None:
         super().__init__(epoch)
@@ -57,17 +50,13 @@ class LaterEpoch(Exception):
 
 
 class QuorumPoll:
-    """The base class for a read or write that is sent to the replicas of some keys, and retried until a
-    quorum of them has answered.
-    """
+    """A read or write that is sent to the nodes of some keys, and repeated until a quorum has answered."""
 
     hedges = False
-    """Whether to send backup requests to other replicas when a server is slow to reply."""
+    """Whether to ask further nodes when one is slow."""
 
     patience = 1
-    """How long this kind of read or write waits for replies in each attempt, as a multiple of the usual timeout.
-    Subclasses raise it if they must wait for a slow server.
-    """
+    """The timeout of each attempt, as a multiple of the usual one."""
 
     # The run that settles the poll sets these three.
     ages: NodeAges
@@ -76,45 +65,29 @@ class QuorumPoll:
 
     def __init__(self) -> None:
         self.later_epoch = 0
-        """Normally 0. When a server reports that this client's server list is outdated, this holds the newer version
-        number until the client has reloaded the list.
-        """
+        """The later epoch that a node has reported, until the map is reloaded. Otherwise 0."""
         self.known_epoch = 0
-        """The highest version number of the server list that this operation has tried to load.
-
-        When a server reports a newer list, the operation normally pauses to load it. This number keeps the operation
-        from pausing twice for the same list.
-        """
+        """The latest epoch whose map this poll has tried to load, so that it does not pause twice for it."""
         self.troubles: dict[str, Exception] = {}
-        """For each server whose last reply did not count towards the quorum, the error that explains why."""
-        self._counted: set[str] = set()  # nodes whose replies to the current attempt have already been processed
+        """Why each node's last reply did not count."""
+        self._counted: set[str] = set()  # in the present attempt
 
     def begin(self, map: StoreMap) -> None:
-        """Start or restart this quorum read or write with the server list ``map``, discarding all earlier replies."""
+        """Start or restart the poll with ``map``, discarding all earlier replies."""
         self._map = map
         self.witnesses: dict[str, int] = {}
         """The nodes whose records this poll relies on, each with the ``compared_ms`` of its answer."""
 
     def requests(self, health: NodeHealth) -> NodeRequests:
-        """Return the requests for the next attempt at a quorum read or write, grouped by the name of
-        the server to send them to.
-
-        ``health`` says which servers are slow or down.
-        """
+        """Return the requests of the next attempt."""
         raise NotImplementedError
 
     def hedge(self, health: NodeHealth) -> NodeRequests:
-        """Return backup requests to send to other servers if the first ones are slow to answer (hedged requests).
-        By default there are none.
-
-        ``health`` says which servers are slow or down.
-        """
+        """Return requests to further nodes, for when the first ones are slow."""
         return {}
 
     def enough(self, answers: Answers) -> bool:
-        """Count the new replies in ``answers``, and return whether to stop waiting for more. That is the case once a
-        quorum has answered, or a server reports that this client's list of servers is outdated.
-        """
+        """Count the new answers. Return whether the poll is settled, or a node has reported a later epoch."""
         for name, answer in answers.items():
             if name not in self._counted:
                 self._counted.add(name)
@@ -125,41 +98,34 @@ class QuorumPoll:
         return self.settled or self.later_epoch > self.known_epoch
 
     def end(self) -> None:
-        """End the current attempt at a quorum read or write, without waiting for the remaining replicas to reply."""
+        """End the present attempt, without waiting for the remaining replies."""
         self._counted.clear()
 
     @property
     def settled(self) -> bool:
-        """Whether enough servers have answered to decide the outcome of this quorum request."""
+        """Whether enough nodes have answered to decide the outcome."""
         raise NotImplementedError
 
     @property
     def lacking(self) -> set[str]:
-        """The names of the servers that still have to answer for this request to reach its quorum."""
+        """The nodes whose answers are missing for a quorum."""
         raise NotImplementedError
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
-        """Count the replies of the server ``name`` towards this request's quorum."""
-        # If the request failed, `replies` contains only the error.
+        """Count a node's replies. If the request failed, they are only the error."""
         raise NotImplementedError
 
     def _valid(self, name: str, reply: Any) -> Any:
-        """Return ``reply`` if the server ``name`` carried out the request. Otherwise record why
-        it did not, and return None.
-        """
+        """Return ``reply`` if the node carried out the request. Otherwise note why not, and return None."""
         if type(reply) in _RESULTS:
             return reply
         if isinstance(reply, NodeRefusal) and reply.why == CLIENT_OUTDATED:
-            # This client's list of servers is outdated. The exception tells the caller to load the newer list.
             raise LaterEpoch(int(reply.said))
         self.troubles[name] = reply if isinstance(reply, Exception) else _refused(name, reply)
         return None
 
     def _has_vote(self, name: str, state: str) -> bool:
-        """Return whether a server's answer counts towards the quorum, given its ``state``.
-
-        It does not if the server is new or has lost its data, and has not been refilled yet.
-        """
+        """Return whether a node in this state has a vote, and note the reason if not."""
         if state == EMPTY:
             self.troubles[name] = ForgotData(
                 f"node {name} is still waiting for a copy of the data from the other nodes (it was restarted, "
@@ -179,9 +145,7 @@ class QuorumPoll:
 
 
 class ReadPoll(QuorumPoll):
-    """The state of one quorum read. It chooses which replicas to ask for some keys, and collects their
-    replies until it has enough.
-    """
+    """A quorum read of some keys."""
 
     hedges = True
 
@@ -189,19 +153,18 @@ class ReadPoll(QuorumPoll):
         super().__init__()
         self.keys = keys
         self._heads, self._spread = heads, spread
-        # Nodes that replied with an older version of the store's node list than this client has.
+        # The nodes that replied with an earlier epoch than the client's.
         self._outdated: set[str] = set()
-        self._poor: set[str] = set()  # nodes to ask last on a retry, because they gave no usable reply before
+        self._poor: set[str] = set()  # asked last in a retry, since they gave no usable reply
         self._waited = False
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self._sets = [map.sets(key.partition) for key in self.keys]
-        # For each key that is being read, the records that the replicas have returned, by server name.
+        # For each key, the records by node.
         self.found: list[dict[str, Record]] = [{} for _ in self.keys]
         self._pending = dict.fromkeys(range(len(self.keys)))
-        # This list holds the answers of nodes that may have missed writes. They may be stale, so they are used only if
-        # too few other nodes answer.
+        # The answers of nodes that may have missed writes. They are used only if too few others answer.
         self._fallback: list[tuple[str, Sequence[int], Sequence[Record]]] = []
         self._sent: dict[str, list[int]] = {}
 
@@ -210,11 +173,6 @@ class ReadPoll(QuorumPoll):
         return self.hedge(health)
 
     def hedge(self, health: NodeHealth) -> NodeRequests:
-        """Return read requests for replicas that have not been asked yet. They serve as a backup when other replicas
-        are slow (hedged requests).
-
-        The result maps each server's name to its requests. ``health`` is used to pick healthy servers first.
-        """
         self._health, self._incarnations = health, health.incarnations
         self.troubles.update(health.barred)
         for name in self._poor:
@@ -235,8 +193,7 @@ class ReadPoll(QuorumPoll):
                         lacking -= 1
                         keys = chosen.setdefault(name, [])
                         if not keys or keys[-1] != index:
-                            # While a partition is being moved, a node can be in both its old and its new set of
-                            # replicas. The check above avoids asking that node for the same key twice.
+                            # While a partition moves, a node can be in both of its sets.
                             keys.append(index)
         self._sent.update(chosen)
         return {name: self._request(name, keys) for name, keys in chosen.items()}
@@ -272,18 +229,12 @@ class ReadPoll(QuorumPoll):
         return marker
 
     def _is_known(self, name: str, marker: NodeMarker) -> bool:
-        """Return False if the server ``name`` seems to have been wiped since this client last
-        saw it, and True otherwise.
+        """Return False if the node has another incarnation than before, and claims to be new.
 
-        ``marker`` is the status that the server has just reported, including its ID. A wiped server claims to be new,
-        and has a different ID from the one that this client remembers.
+        It was wiped, and the store does not know yet. The maintenance will find out whether it has to be filled.
         """
-        # A changed ID (`incarnation`) means that the server was wiped. That is a problem only if it also claims to be
-        # brand new (`NEW`). Otherwise the store already knows about the data loss.
         if self._incarnations.get(name, marker.incarnation) == marker.incarnation or marker.began_as != NEW:
             return True
-        # Leave this server out of the quorum, since it may have lost writes. Background maintenance will check
-        # whether it needs restoring.
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
         return False
 
@@ -292,25 +243,20 @@ class ReadPoll(QuorumPoll):
             found = self.found[index]
             found[name] = record
             sets, needed = self._sets[index], self._map.read
-            # The read of a key is complete once a quorum has answered. A key that is being moved between nodes has
-            # two sets of replicas, old and new, and needs a quorum in each. Otherwise all answers come from one set,
-            # so it is enough to count them.
+            # A moving key needs a quorum in both sets. With one set, it is enough to count the answers.
             if len(found) >= needed and (len(sets) == 1 or all(len(found.keys() & names) >= needed for names in sets)):
                 self._pending.pop(index, None)
 
     def end(self) -> None:
-        """End the current attempt of this quorum read, and stop waiting for the servers that have not answered."""
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # If read and write quorums need not overlap (not `strict`), a replica that did not answer may hold the only
-        # copy of the latest value. Give such replicas one more try.
+        # In a cache, a silent node may have the only copy of the latest value, so it gets one more try.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date replicas have answered, so complete the read quorum with lagging ones. With
-            # overlapping quorums, at least one reply still has the latest value. Without them, the user has
-            # chosen to accept stale reads.
+            # Nodes that are behind complete the quorum. In a strict store, one reply still has the latest value, and a
+            # cache accepts stale reads.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()

@@ -1,19 +1,12 @@
-"""The operations of the replicated store, such as get, set and compare-and-set, built on quorums of
-servers. No I/O, no clock.
+"""A store's get, set and compare-and-set, built on quorums. No I/O, no clock.
 
-A *strict* store is one whose quorums overlap. Each of its keys is a multi-writer register
-(Attiya, Bar-Noy and Dolev 1995):
+In a *strict* store the quorums overlap, and each key is a multi-writer register (Attiya, Bar-Noy and Dolev 1995):
 
-- A read asks a read quorum, and takes the newest record. If the servers differ, it writes that
-  record back (read repair).
-- A write first reads the key's highest version, and then writes with a higher one.
-- Compare-and-set uses the consensus protocol in `caspaxos`, and so do operations with a fencing token. That protocol
-  makes servers refuse older versions. An ordinary operation that is refused for this reason switches to `caspaxos` too.
+- A read asks a read quorum, and takes the newest record. If the nodes differ, it writes that back (read repair).
+- A write first reads the key's highest stamp, and then writes with a higher one.
+- Compare-and-set and operations with a token use `caspaxos`. So does a plain operation that a fence has refused.
 
-A store that is not strict is a *cache*. A read asks only one server, and a write takes its version from the clock.
-
-While keys are being moved to other servers, every operation on them needs a quorum of both
-the old and the new replicas.
+Any other store is a *cache*. A read asks only one node, and a write takes its stamp from the clock.
 """
 
 from __future__ import annotations
@@ -34,14 +27,11 @@ from .polling import OperationRun, PollingContext
 from .write_polls import VoteCount
 
 SAME_MS = -1
-"""A special value for a write's ``expires_ms``. It means "keep the key's current expiry time"."""
+"""The ``expires_ms`` by which a compare-and-set keeps the key's expiry time."""
 
 
 class WriteItem(NamedTuple):
-    """A value to write to a key, or None to delete the key."""
-
-    # `expires_ms` is the expiry time in milliseconds since 1970, by the servers' clocks, or 0 for never. A
-    # compare-and-set may also pass the special constant `SAME_MS`, to leave the key's expiry time unchanged.
+    """A value for a key, or None to delete it. ``expires_ms`` is the nodes' Unix time, 0 for never, or `SAME_MS`."""
 
     key: bytes
     value: bytes | None
@@ -49,11 +39,10 @@ class WriteItem(NamedTuple):
 
 
 class RegisterProtocol:
-    """The client side of a replicated store's protocol: the quorum reads and writes of its keys."""
+    """The quorum operations of one client.
 
-    # Each operation is a generator that yields the requests to send to the nodes. Its argument `until` is its
-    # deadline, on the clock `health.now`. The function `wall_ms` returns the Unix time in milliseconds
-    # according to the nodes' clocks.
+    Their ``until`` is a deadline on the clock ``health.now``. ``wall_ms`` returns the nodes' Unix time.
+    """
 
     def __init__(
         self,
@@ -66,13 +55,11 @@ class RegisterProtocol:
     ) -> None:
         self._context = PollingContext(map, health, wall_ms=wall_ms, random=random, fail_fast=fail_fast)
         self.wall_ms = wall_ms
-        # Some writes use the current time in microseconds as their version number. This is the last such number that
-        # this client used, so that the next one can be made higher.
+        # The last counter that this client took from the clock. The next one has to be higher.
         self._last_counter = 0
 
     @property
     def map(self) -> StoreMap:
-        """The latest configuration of the store: its servers, and which of them keep each key."""
         return self._context.map
 
     @map.setter
@@ -81,17 +68,14 @@ class RegisterProtocol:
 
     @property
     def given_up(self) -> Container[str]:
-        """The servers that have recently stopped answering. Operations do not wait long for them."""
+        """The nodes that operations do not wait long for."""
         return self._context.given_up
 
     def get(self, key: bytes, until: float, *, spread: bool = False) -> Operation[Record]:
-        """Return the newest record of ``key``. Give up at the deadline ``until``."""
         return (yield from self.get_many((key,), until, spread=spread))[0]
 
     def get_many(self, keys: Sequence[bytes], until: float, *, spread: bool = False) -> Operation[list[Record]]:
-        """Read ``keys`` from a quorum of their replicas, and return the newest record of each key.
-        ``until`` is the deadline.
-        """
+        """Return the newest record of each key."""
         record_keys, run = self._record_keys(keys), self._context.begin(until)
         found = yield from run.read(record_keys, spread=spread)
         newest = [newest_of(records.values()) for records in found]
@@ -108,11 +92,9 @@ class RegisterProtocol:
         return newest
 
     def get_fenced(self, key: bytes, token: int, until: float) -> Operation[Record]:
-        """Read ``key`` on behalf of a lock holder, and return its newest record. ``token`` is the lock's fencing token,
-        and ``until`` is the deadline.
+        """Return the newest record, and shut out writes with a lower token. The value keeps its version.
 
-        The read also shuts out earlier lock holders: from now on, the servers refuse writes with a lower token. Raise
-        `StaleToken` if a later holder has already read or written the key. The value keeps its version.
+        Raise `StaleToken` if a later holder has already read or written the key.
         """
         record_key, run = self._begin_strict(key, until, "get with a token")
         (found,) = yield from run.read([record_key])
@@ -128,22 +110,16 @@ class RegisterProtocol:
         return (yield from caspaxos.read(run, record_key, highest, token, newest.stamp))
 
     def check_quorums(self, until: float) -> Operation[None]:
-        """Check that every key of the replicated store can currently be read from a quorum, and
-        raise `Unavailable` if not.
-
-        One test read is made for each distinct group of replicas.
-        """
+        """Raise `Unavailable` unless every key can be read, by one read for each distinct set of nodes."""
         keys = {self.map.sets(partition): RecordKey(partition, b"") for partition in range(self.map.partitions)}
         yield from self._context.begin(until).read(list(keys.values()), heads=True)
 
     def set(self, item: WriteItem, until: float) -> Operation[WriteStamp]:
-        """Write the key and value in ``item`` to the key's replicas, and return the value's new version number. Give up
-        at the deadline ``until``.
-        """
+        """Write one value, and return its stamp."""
         return (yield from self.set_many((item,), until))[0]
 
     def set_many(self, items: Sequence[WriteItem], until: float) -> Operation[list[WriteStamp]]:
-        """Write several values, and return the version of each write.
+        """Write several values, and return their stamps.
 
         Raise `Unavailable` if certainly no value was written, and `OutcomeUnknown` if some values may have been
         written.
@@ -165,11 +141,7 @@ class RegisterProtocol:
         return stamps
 
     def put(self, item: WriteItem, token: int, until: float) -> Operation[WriteStamp]:
-        """Write ``item``, a key and its value, on behalf of a lock holder. Return the version of the write.
-
-        ``token`` is the lock's fencing token, and ``until`` is the deadline. Raise `StaleToken` if a later holder has
-        already read or written the key.
-        """
+        """Write under a token. Raise `StaleToken` if a later holder has already read or written the key."""
         key, run = self._begin_strict(item.key, until, "put with a token")
         (heads,) = yield from run.read([key], heads=True)
         stamp = self._context.next_stamp(highest_stamp(heads.values()), token)
@@ -178,11 +150,7 @@ class RegisterProtocol:
         return (yield from self._ensure(run, key, record, votes, token))
 
     def cas(self, item: WriteItem, version: WriteStamp | None, until: float) -> Operation[tuple[bool, Record]]:
-        """Compare and set: write ``item.value`` to ``item.key``, but only if the key's version is still ``version``.
-        Give up at the deadline ``until``.
-
-        Return whether the value was written, and the record that the key has afterwards.
-        """
+        """Write if the key still has ``version``. Return whether it was written, and the key's record afterwards."""
         key, run = self._begin_strict(item.key, until, "compare-and-set")
         (heads,) = yield from run.read([key], heads=True)
 
@@ -204,15 +172,10 @@ class RegisterProtocol:
         *,
         always: bool = False,
     ) -> Operation[Record | None]:
-        """Atomically replace the value of ``key`` with the result of the function ``change``, and return the new
-        record. ``until`` is the deadline.
+        """Atomically replace the key's record by the result of ``change``, and return the new record.
 
-        ``change`` receives the current record, or None if the key has no value. It may be called several
-        times. If it returns None, the update is cancelled and returns None. Pass ``always=True`` if it never
-        cancels, to save a round trip.
-
-        If the key-value store is configured as a cache, atomicity is not guaranteed just after
-        a server fails or recovers.
+        ``change`` gets None if there is no value, and may be called several times. If it returns None, so does this.
+        ``always=True`` promises that it never does, and saves a round. In a cache, see `cache_updates` for the limits.
         """
         if self.map.strict and self.map.replicas > 1:
             highest = NONE
@@ -256,14 +219,7 @@ class RegisterProtocol:
     def copy_in(
         self, copies: Sequence[tuple[bytes, bytes | None, int]], rules: CopyRules, until: float
     ) -> Operation[list[str]]:
-        """Import values into the store, for example from an export file. Give up at the deadline ``until``.
-
-        ``copies`` has the data to import, as (key, value, expiry time) tuples. The time is in milliseconds since 1970,
-        or 0 for never. ``rules`` says whether the import may overwrite what clients have written or deleted.
-
-        Return an outcome for each: "written", "same" (the store already had it) or "kept" (the store kept
-        its own value or deletion).
-        """
+        """Import ``(key, value, expires_ms)`` tuples, and return their outcomes (see `copies`)."""
         keys = self._record_keys([key for key, _, _ in copies])
         items = [(key, value, expires_ms) for key, (_, value, expires_ms) in zip(keys, copies, strict=True)]
         return (yield from copies_of.copy_in(self._context.begin(until), items, rules))
@@ -292,9 +248,8 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # The write was not confirmed, but some replica may have stored it. Resending it with a
-                            # higher version could overwrite another client's newer value. So retry through Paxos, which
-                            # first checks whether the write took effect.
+                            # Some node may have stored the write, and a higher stamp could overwrite another client's
+                            # newer value. CASPaxos first checks whether it took effect.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))

@@ -1,10 +1,7 @@
-"""A queue that lets clients update the same key one at a time, in order of arrival. No I/O.
+"""Lets clients update the same key one at a time, in order of arrival. No I/O.
 
-Concurrent updates are already safe without the queue, because they use CASPaxos. But they make one another's writes
-fail, and some clients then cannot tell whether their write took effect. Taking turns avoids such conflicts.
-
-The queue is kept on the key's first working replica. A client's turn expires after `TURN_MS`. The queue is only an
-optimization, not a lock: if that replica does not answer, the client goes ahead anyway.
+CASPaxos is safe without this, but concurrent updates make one another's writes fail, and leave some outcomes unknown.
+The queue is kept on the key's first working node. It is no lock: if that node does not answer, the client goes ahead.
 """
 
 from __future__ import annotations
@@ -17,27 +14,17 @@ from ..data.requests import Answers, EndTurn, Operation, Round, TakeTurn
 from .polling import OperationRun
 
 TURN_MS = 1000
-"""How many milliseconds a client may stay at the front of the queue for updating a key. After that, the next client
-goes ahead. An update normally needs only two round trips.
-"""
+"""How long a turn lasts at most. An update normally needs only two rounds."""
 
 WAIT_MS = 250
-"""How many milliseconds a client keeps its place in the queue for updating a key without polling again. So a client
-that dies while waiting delays the others by at most this long.
-"""
+"""How long a waiter keeps its place without asking again, and so how long a dead one delays the others."""
 
 PAUSE_S, MOST_PAUSE_S = 0.001, 0.02
-"""A client polls the server while it waits in the queue for updating a key. It pauses between polls for `PAUSE_S`
-seconds per client ahead of it, up to about `MOST_PAUSE_S`.
-"""
+"""A waiter pauses for `PAUSE_S` for each client ahead of it, up to about `MOST_PAUSE_S`."""
 
 
 class Turn(NamedTuple):
-    """A ticket for a queue in which clients wait to update the same key. They go one at a time, so that
-    their writes do not conflict.
-
-    ``node`` is the server that keeps the queue for ``key``. ``client`` is the ID of the ticket's owner.
-    """
+    """A client's place in the queue that ``node`` keeps for ``key``."""
 
     node: str
     key: RecordKey
@@ -45,11 +32,7 @@ class Turn(NamedTuple):
 
 
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
-    """Wait for this client's turn to update ``key``, and return a ticket to pass to `end` afterwards. Clients take
-    turns to avoid write conflicts.
-
-    ``run`` is the update in progress. Raise `Unavailable` if it times out while waiting.
-    """
+    """Wait for the turn at ``key``, and return it for `end`. Raise `Unavailable` if the time runs out."""
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]
     node = next((name for name in names if health.is_well(name) and name not in health.barred), names[0])
@@ -73,9 +56,7 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
 
 
 def end(turn: Turn) -> Operation[None]:
-    """End this client's turn in the queue of clients that want to update the same key, so
-    that the next one can proceed.
-    """
+    """Leave the queue, without waiting for the reply."""
     yield Round({turn.node: (EndTurn(turn.key, turn.client),)}, _at_once, 1.0)
 
 

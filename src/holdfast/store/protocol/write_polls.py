@@ -1,8 +1,4 @@
-"""Quorum writes in the replicated store: which servers to ask, and how to count their replies. No I/O.
-
-This module also has the prepare phase of Paxos (`FencePoll`). It asks a quorum of servers to refuse all writes to a
-key below a given version.
-"""
+"""Quorum writes, and the prepare phase of Paxos: which nodes to ask, and how to count their replies. No I/O."""
 
 from __future__ import annotations
 
@@ -28,10 +24,7 @@ KeyedRecord = tuple[RecordKey, Record]
 
 
 class VoteCount:
-    """A count of the servers that accepted or refused a request about one key."""
-
-    # The request succeeds when `needed` of the key's nodes have accepted it. While the key is being moved to other
-    # nodes, `sets` holds two groups of nodes, the old and the new, and `needed` nodes of each group must accept it.
+    """The votes on a request about one key. It is won when ``needed`` nodes of each of the ``sets`` accept it."""
 
     __slots__ = (
         "_may_have",
@@ -49,39 +42,31 @@ class VoteCount:
 
     def __init__(self, sets: Sets, needed: int) -> None:
         self.highest: WriteStamp = NONE
-        """The highest version of the key that the servers have reported, which a retry must exceed. In reply to a
-        write, a server reports a version only if it does not store the value.
+        """The highest stamp that a node has reported, which a retry must exceed. A node that stores a write reports
+        none.
         """
         self.overtaken = False
-        """Whether some server already had a newer value for the key when this write arrived."""
+        """Whether some node already had a newer value."""
         self._sent_once: set[str] = set()
         self._may_have: set[str] = set()  # nodes that may have accepted the write
         self.begin(sets, needed)
 
     def begin(self, sets: Sets, needed: int) -> None:
-        """Reset the vote count for a new attempt at a quorum write of one key.
-
-        ``sets`` holds the key's replica sets, and ``needed`` servers in each must accept the write. There is normally
-        one set, or two while the key is migrating to other servers.
-        """
-        # Reset the votes for the new attempt. Keep the record of which replicas may have stored the value
-        # (`_may_have`), because a retry does not undo earlier attempts.
+        """Reset the votes for a new attempt. The nodes that may have the write from earlier attempts are kept."""
         self.sets, self.needed = sets, needed
         self.names = sets[0] if len(sets) == 1 else tuple(dict.fromkeys(name for names in sets for name in names))
         self.yes: set[str] = set()
         self.no: set[str] = set()
         self.won = self.lost = False
-        """``won`` is true once a quorum of servers has accepted the write. ``lost`` is true once refusals call for
-        a higher stamp.
-        """
+        """``won`` is true once a quorum has accepted the write, and ``lost`` once refusals call for a higher stamp."""
 
     @property
     def nowhere(self) -> bool:
-        """Whether the write has definitely not been stored on any replica."""
+        """Whether certainly no node has stored the write."""
         return not self._may_have
 
     def sent(self, name: str) -> None:
-        """Record that the write is being sent to the server ``name``, which from now on may have stored it."""
+        """Note that the write is being sent to a node, which from now on may have it."""
         if name in self._may_have:
             self._sent_once.discard(name)
         else:
@@ -89,14 +74,7 @@ class VoteCount:
             self._may_have.add(name)
 
     def count(self, name: str, outcome: str, highest: WriteStamp | None, *, has_vote: bool) -> None:
-        """Count the reply of the server ``name`` towards the quorum of a write.
-
-        ``outcome`` says whether the server accepted or refused the write. ``highest`` is the newest version of the key
-        that the server reported, if any.
-
-        The keyword argument ``has_vote`` is False for a server that is new or has lost its data. An acceptance by
-        such a server is not counted.
-        """
+        """Count a node's reply. An acceptance counts only with ``has_vote``."""
         if highest is not None:
             self.highest = max(self.highest, highest)
         if outcome == FENCED:
@@ -118,24 +96,19 @@ class VoteCount:
         self.lost = self.lost or (bool(self.no) and not self.won)
 
     def not_done(self, name: str) -> None:
-        """Record that the latest attempt at a quorum write definitely did not take effect on the replica ``name``."""
-        # If the write was sent to this server only once, the server cannot have the value. Otherwise an earlier
-        # attempt may have stored it.
+        """Note that the latest attempt had no effect on a node. If there were earlier ones, it may still have the
+        write.
+        """
         if name in self._sent_once:
             self._may_have.discard(name)
 
 
 class WritePoll(QuorumPoll):
-    """A quorum write: it sends records to their replicas, and counts the acknowledgements.
-
-    It succeeds when a quorum of each key's replicas has accepted the record. Writes for a replica that is down or full
-    are left with another server for later delivery (hinted handoff).
-    """
+    """A quorum write of some records. For a node that is down or full, another one gets hints."""
 
     def __init__(self, records: Sequence[KeyedRecord]) -> None:
         super().__init__()
         self.records = records
-        # `votes[i]` counts the replicas that have accepted or refused the write of `records[i]`.
         self.votes: list[VoteCount] = []
 
     def begin(self, map: StoreMap) -> None:
@@ -164,10 +137,9 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # A replica that has been refusing writes may just be out of memory. It would then still accept
-            # deletions, so it is not skipped.
+            # A refusing node may just be out of memory, and would still accept deletions. So it gets the write, and
+            # hints too.
             for name in health.refusing.intersection(self._sent):
-                # This replica may refuse the writes again, so have another server keep a copy for later delivery.
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
         for name, indexes in self._sent.items():
@@ -183,11 +155,7 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Send a write even to replicas that seem to be down, if the other replicas are too few for a quorum.
-
-        ``away`` maps each seemingly down replica to the writes held back from it. Writes that must go out after all
-        are moved to ``self._sent``.
-        """
+        """Move writes from ``away`` to ``_sent`` where the other nodes are too few for a quorum."""
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
             if any(sum(index not in away.get(name, ()) for name in names) < votes.needed for names in votes.sets):
@@ -199,16 +167,13 @@ class WritePoll(QuorumPoll):
     def _add_hints(
         self, requests: dict[str, list[NodeRequest]], health: NodeHealth, name: str, indexes: Sequence[int]
     ) -> None:
-        """Arrange a hinted handoff: add requests that ask other servers to keep the writes meant for the unavailable
-        server ``name``, and to deliver them later.
-        """
+        """Add requests by which other nodes keep hints for ``name``."""
         hints: dict[str, list[KeyedRecord]] = {}
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # If no spare server can hold the write, a cache (not `strict`) lets another replica hold it. A cache has no
-            # overlapping quorums, so it relies on held writes to show clients that `name` is stale.
-            # A strict store leaves only one write there, which shows the gap also after this client has ended.
+            # Without a spare node, another replica keeps the hint. A cache relies on hints to show that `name` is
+            # stale. A strict store leaves only one there, which shows the gap also after this client has ended.
             if not self._map.strict or (not others and health.is_first_hint(name)):
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -233,8 +198,7 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # `FENCED` means that the replica rejected the write because its version is too old. A cache (not
-                # `strict`) may lose writes, so count this one as stored and then overwritten (`NEWER`).
+                # A cache may lose writes, so this one counts as stored and then overwritten.
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:
@@ -271,7 +235,7 @@ class FencePoll(QuorumPoll):
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self.votes = VoteCount(map.sets(self._key.partition), map.write)
-        # The current record on each replica that has accepted this Paxos prepare request. A write quorum must accept.
+        # The record of each node that has promised.
         self.promised: dict[str, Record] = {}
 
     def requests(self, health: NodeHealth) -> NodeRequests:
@@ -294,9 +258,7 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """The newest record in the replies to this Paxos prepare request, and whether all those replies had the same
-        version. Refusals are ignored.
-        """
+        """The newest record of the nodes that promised, and whether all of them have its stamp."""
         newest = newest_of(self.promised.values())
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())
 

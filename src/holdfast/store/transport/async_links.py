@@ -21,9 +21,7 @@ T = TypeVar("T")
 
 
 class AsyncRoundProgress(RoundProgress):
-    """Tracks the replies to a batch of requests that were sent to several servers in parallel. An asyncio task can use
-    it to wait for those replies.
-    """
+    """A round's progress that a task can wait for."""
 
     __slots__ = ("_event", "_loop")
 
@@ -41,9 +39,7 @@ class AsyncRoundProgress(RoundProgress):
             self._event.set_result(None)
 
     async def wait(self) -> None:
-        """Wait for the next event in a batch of parallel requests: a server replies, the batch times out, or a
-        hedged (backup) request is due.
-        """
+        """Wait until a node replies, the round times out, or a hedge is due."""
         self._event = self._loop.create_future()
         timer = self._loop.call_later(self.wait_s(), self._wake)
         try:
@@ -54,14 +50,9 @@ class AsyncRoundProgress(RoundProgress):
 
 
 class AsyncStoreLink:
-    """The connections of one event loop to the servers of a store."""
+    """The connections of one event loop, each opened on first use. ``newer_map`` serves `FetchNewMap`."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], Awaitable[StoreMap]]) -> None:
-        """Set up the connections to a store's ``servers`` without any I/O. Each one is opened on first use.
-
-        ``newer_map`` is a callback that reloads the store's list of servers.
-        """
-        # `newer_map` is called whenever a server reports that this client's list of servers is outdated.
         self._servers, self._newer_map = servers, newer_map
         self._start()
 
@@ -72,22 +63,13 @@ class AsyncStoreLink:
         self._closed = False
 
     async def run(self, operation: Operation[T], until: float) -> T:
-        """Run a read or write of the replicated key-value store, and return its result.
-
-        ``operation`` is a generator that yields requests. This method sends them to the servers, and
-        feeds the replies back in.
-        """
-        # `until` is the operation's deadline, on the monotonic clock.
+        """Run an operation until the monotonic deadline ``until``, and return its result."""
         if self._closed:
             raise Misuse("this store is closed")
         return await run_async(operation, partial(self._exchange, until))
 
     async def _exchange(self, until: float, step: Round | FetchNewMap) -> Any:
-        """Send the requests in ``step`` to their servers in parallel, as one round trip of a quorum read or write.
-        Return the answers that arrive by the time ``until``.
-        """
-        # One kind of `step` carries no requests: `FetchNewMap` tells this client to reload
-        # its outdated list of servers.
+        """Return the answers to a round, or the map for `FetchNewMap`."""
         if type(step) is FetchNewMap:
             return await self._newer_map(step.epoch)
         assert type(step) is Round
@@ -144,7 +126,6 @@ class AsyncStoreLink:
         node: str,
         requests: PackedRequests,
     ) -> None:
-        """Connect to a server, and then send it the requests."""
         try:
             error = await asyncio.shield(redis.connect(node, CONNECT_S))
         except asyncio.CancelledError:
@@ -204,7 +185,6 @@ class AsyncStoreLink:
         return 0.0 if connection is None else connection.silent_s()
 
     async def close(self) -> None:
-        """Close all connections and files of the store."""
         self._closed = True
         tasks = list(self._tasks)
         for task in tasks:
@@ -215,7 +195,7 @@ class AsyncStoreLink:
         self._servers.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """Drop the connections that a forked child inherited, without disturbing the parent."""
         if self._redis is not None:
             self._redis.abandon()
         self._start()

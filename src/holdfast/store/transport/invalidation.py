@@ -1,8 +1,4 @@
-"""Cache invalidation for store clients that cache values in their own process.
-
-The client subscribes to each Redis server. When a server reports that a key was written, the client
-drops that key from its cache.
-"""
+"""Subscribes to each Redis node, and drops the keys that it reports as written from the local cache."""
 
 from __future__ import annotations
 
@@ -20,9 +16,7 @@ from .servers import NodeServers
 
 
 class InvalidationSubscription(NodeSubscription[str]):
-    """A subscription to Redis's client-side caching invalidation messages. When a server reports that a key was
-    written, the key is removed from the local cache.
-    """
+    """A subscription to the invalidations of Redis's client-side caching."""
 
     log = get_logger("holdfast.store")
     ping_s = 2.0
@@ -46,7 +40,6 @@ class InvalidationSubscription(NodeSubscription[str]):
 
 
 def _checked(replies: list[Any]) -> list[Any]:
-    """Return the replies of a Redis server, or raise the first error among them."""
     for reply in replies:
         if type(reply) is ErrorReply:
             raise Unsupported(
@@ -59,14 +52,14 @@ def _checked(replies: list[Any]) -> list[Any]:
 
 
 class InvalidationSubscriber(NodeSubscribers[str]):
-    """Removes keys from a cache when Redis servers report that they were written. Each server has its own thread."""
+    """The subscriptions, in a thread for each node."""
 
     def __init__(self, servers: NodeServers, cache: ValueCache) -> None:
         super().__init__(servers.targets, InvalidationSubscription(servers.name, cache))
 
 
 class AsyncInvalidationSubscriber(AsyncNodeSubscribers[str]):
-    """Removes keys from a cache when Redis servers report that they were written. Each server has its own task."""
+    """The subscriptions, in a task for each node."""
 
     def __init__(self, servers: NodeServers, cache: ValueCache) -> None:
         super().__init__(servers.targets, InvalidationSubscription(servers.name, cache))

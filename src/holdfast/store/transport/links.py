@@ -30,7 +30,7 @@ CHECK_CONNECTING_S = 0.005
 
 
 class StoreConnections:
-    """The connections of one thread to the servers of a store."""
+    """The connections of one thread to the nodes of a store."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], StoreMap]) -> None:
         self.closed = False
@@ -39,15 +39,12 @@ class StoreConnections:
         self._servers, self._newer_map = servers, newer_map
         self._redis: NodeConnections[str] | None = None
         self._pack: Callable[..., PackedRequest]
-        # Maps a node to the replies that it has sent so far for the current batch of requests.
+        # Each node's replies so far in the present round.
         self._replies: dict[str, NodeReplies] = {}
         self._unsent: set[str] = set()  # nodes whose requests cannot be sent until their connection is open
 
     def exchange(self, step: Round | FetchNewMap) -> Any:
-        """Send one round of requests to the store's servers, wait until enough have answered or the time is up, and
-        return the answers by server.
-        """
-        # The caller may ask for an updated list of servers (`FetchNewMap`), instead of passing requests to send.
+        """Return the answers to a round, or the map for `FetchNewMap`."""
         if type(step) is FetchNewMap:
             return self._newer_map(step.epoch)
         assert type(step) is Round
@@ -103,9 +100,7 @@ class StoreConnections:
         return self._redis
 
     def _receive(self, progress: RoundProgress, wait_s: float) -> None:
-        """Wait up to ``wait_s`` seconds for a server to reply or for a connection attempt to finish, and record
-        the results in ``progress``.
-        """
+        """Wait up to ``wait_s`` for a reply or a finished attempt to connect, and note it in ``progress``."""
         redis, pending = self._redis, progress.pending
         if redis is None:
             time.sleep(wait_s)
@@ -146,13 +141,9 @@ class StoreConnections:
             progress.received(node, error)
 
     def is_fresh(self) -> bool:
-        """Return True, to tell the connection pool that this set of connections can be reused.
-
-        That is always the case, because a broken connection is reopened automatically.
-        """
+        """Tell the pool that these connections can be reused: a broken one is reopened when it is needed."""
         if self._redis is not None:
-            # Check for late replies to earlier requests, since any data from a server proves that it is alive.
-            # `receive` reports "some bytes arrived" as `(node, PROGRESS, True)`.
+            # Any bytes of a late reply prove that the node is alive.
             for node, index, reply in self._redis.receive(0.0):
                 if index == PROGRESS and reply:
                     self._servers.health.mark_alive(node)
@@ -164,20 +155,15 @@ class StoreConnections:
             self._redis.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """Drop the connections that a forked child inherited, without disturbing the parent."""
         if self._redis is not None:
             self._redis.abandon()
 
 
 class StoreLink:
-    """A process's connections to the servers of a replicated key-value store. All its threads share them."""
+    """The connections that all threads share, each opened on first use. ``newer_map`` serves `FetchNewMap`."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], StoreMap]) -> None:
-        """Set up access to the ``servers`` of a key-value store. Each connection is opened on first use.
-
-        ``newer_map`` is a callback that loads the store's latest list of servers.
-        """
-        # `newer_map` is called whenever a server reports that this client's list of servers is outdated.
         self._servers, self._newer_map = servers, newer_map
         self._start()
 
@@ -188,10 +174,8 @@ class StoreLink:
         )
 
     def run(self, operation: Operation[T], until: float) -> T:
-        """Run a read or write of the replicated store on connections from the pool, and return its result.
-
-        ``until`` is the deadline, on the monotonic clock. Raise `Unavailable` if the pool has
-        no free connections by then.
+        """Run an operation until the monotonic deadline ``until``. Raise `Unavailable` if no connection is free by
+        then.
         """
         descriptors.check()
         pool = self._pool
@@ -209,10 +193,8 @@ class StoreLink:
         return result
 
     def catch_up(self) -> None:
-        """Read the late replies that are waiting on idle connections.
-
-        A write returns as soon as a quorum has answered, so slower servers reply afterwards. Such a reply may show that
-        a server refused the write.
+        """Read the replies that came after a quorum's, on idle connections. They may show that a node refused
+        a write.
         """
         descriptors.check()
         self._pool.check_idle()
@@ -223,7 +205,7 @@ class StoreLink:
         self._servers.close()
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """Drop the connections that a forked child inherited, without disturbing the parent."""
         for connections in self._pool:
             connections.abandon()
         self._start()

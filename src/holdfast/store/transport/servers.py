@@ -1,8 +1,4 @@
-"""Maps the nodes of a replicated store to the places that hold their data: Redis servers or local SQLite files.
-
-For a Redis node, this module keeps the address and records connection failures. For a SQLite node, it
-executes the requests directly.
-"""
+"""Maps a store's nodes to Redis servers or SQLite files. It executes the requests to files itself."""
 
 from __future__ import annotations
 
@@ -40,9 +36,7 @@ CONNECT_S = 2.0
 """How long connecting to a node may take."""
 
 TRIAL_BYTES = 256 * 1024
-"""The free disk space, in bytes, that is needed when a store keeps a replica in a SQLite file. With less, the health
-check reports the disk as full.
-"""
+"""The free disk space below which a probe reports a SQLite node's disk as full."""
 
 READS = (ReadRecords, ReadValues, ProbeNode, ScanRecords, SumRecords, ReadHints)
 """The requests that change nothing."""
@@ -53,11 +47,10 @@ replica, cannot save, has too few replicas, or does not let this user write."""
 
 
 class NodeServers(NodeGroup[str]):
-    """The connection details of the nodes of a key-value store. Each node is a Redis server or a SQLite file."""
+    """The Redis servers and SQLite files of a store's nodes."""
 
     kind = "store"
-    # Load the Lua script for writes as soon as a connection opens. Otherwise the first write would fail with NOSCRIPT,
-    # and be delayed by having to be sent again.
+    # Otherwise the first write would fail with NOSCRIPT, and have to be sent again.
     preloaded = (scripts.WRITE_RECORDS,)
 
     def __init__(self, name: str, health: NodeHealth, *, asynchronous: bool) -> None:
@@ -66,9 +59,7 @@ class NodeServers(NodeGroup[str]):
         self.targets: dict[str, RedisTarget] = {}
         self.files: dict[str, FileNode] = {}
         self.identities: dict[str, ServerIdentity] = {}
-        """For each node name, the identity of the Redis process that answered when this client
-        last connected to that node.
-        """
+        """The identity of each node's server when this client last connected to it."""
         self._servers: dict[str, Server] = {}
         self._asynchronous = asynchronous
 
@@ -92,10 +83,7 @@ class NodeServers(NodeGroup[str]):
         return (run_id_of(identity).encode(),)
 
     def must_run(self, request: Any) -> bool:
-        """Return True, because every ``request`` to a replica must run even if its caller has stopped waiting.
-
-        For example, a write must still reach a slow replica after a quorum has confirmed it.
-        """
+        """Return True: a write must still reach a slow node after a quorum has confirmed it."""
         return True
 
     def connected(self, node: str, identity: ServerIdentity) -> None:
@@ -105,13 +93,9 @@ class NodeServers(NodeGroup[str]):
         self.health.failed(node, Unavailable(f"node {node}: {error}"))
 
     def connection_lost(self, node: str, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
-        """Record in the health statistics that a connection to the server ``node`` broke.
+        """Note a broken connection, and any write that it left ``unanswered``.
 
-        Several connections often break together. Those with the same ``generation`` number count as only
-        one failure of the server.
-
-        ``unanswered`` lists the requests that got no reply. If one was a write, the server is
-        noted as having missed it.
+        Connections often break together, so those of one ``generation`` count as one failure.
         """
         if self.generations[node] == generation:
             self.generations[node] = generation + 1
@@ -124,15 +108,8 @@ class NodeServers(NodeGroup[str]):
         if any(sign in text for sign in _NO_WRITES):
             self.health.refused_write(node)
 
-    # A replica of the key-value store can be a local SQLite file instead of a Redis server. It then needs no
-    # connection, and its requests are executed directly.
-
     def answer(self, node: str, requests: Sequence[NodeRequest]) -> list[Any] | HoldfastError:
-        """Execute ``requests`` on the replica ``node``, and return the replies. This method is only for replicas that
-        are local SQLite files, not Redis servers.
-        """
-        # Failures are returned as exception objects, not raised. One such failure is that `node` has been
-        # removed from the list of servers.
+        """Execute requests on a node that is a file. Return the replies, or the error."""
         file = self.files.get(node)
         if file is None:
             return Unavailable(f"node {node!r} does not belong to the store any more")
@@ -172,7 +149,7 @@ def _file_at(url: str, store: str) -> FileNode:
 
 
 class FileNode:
-    """A node of the key-value store that keeps its data in a local SQLite file instead of on a Redis server."""
+    """A node in a local SQLite file."""
 
     def __init__(self, path: Path, store: str) -> None:
         from ...engines.sqlite.key_values import SqliteKeyValues
@@ -209,9 +186,8 @@ class FileNode:
             with self.storage.transaction(writes=True):
                 self._node.free_expired()
                 if self._write_failed:
-                    # An earlier write failed, perhaps because the disk is full. To check whether writes
-                    # work again, write a real row that expires almost at once. An empty transaction would
-                    # succeed even on a full disk.
+                    # An empty transaction would succeed even on a full disk, so a real row is written that expires at
+                    # once.
                     self.storage.put("trial", b"", bytes(TRIAL_BYTES), self.storage.now_ms() + 1)
             self._write_failed = False
             if shutil.disk_usage(self._path.parent).free < TRIAL_BYTES:
