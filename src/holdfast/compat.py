@@ -60,7 +60,7 @@ class DistributedLock:
         self._client = _client_of(redis_client)
         self._name = lock_key
         self._taken: tuple[Session, ClaimState] | None = None
-        # Validate the lock's name now, so that a bad name fails in the constructor. The result is not needed.
+        # A bad name fails here already.
         self._spec(60)
 
     def acquire(self, timeout: float = 60) -> bool:
@@ -75,8 +75,7 @@ class DistributedLock:
         claim_state = leases.new_claim_state(session, self._spec(timeout))
         if not drive(leases.try_acquire(session, claim_state)):
             return False
-        # This class does not renew its lock, so stop the renewals. The lock ends when `timeout`
-        # has passed, or on release().
+        # This class does not renew its lock.
         session.detach(claim_state)
         self._taken = session, claim_state
         return True
@@ -121,11 +120,11 @@ _making = threading.RLock()
 
 
 def _client_of(target: Any) -> Client:
-    """Return the client for ``target``, a URL or a Redis client. Locks with the same target share one client."""
+    """Return the client that all locks with this target share."""
     global _latest  # noqa: PLW0603
     if isinstance(target, _SharedClient):
         return target
-    # Using id(target) as a key is safe: the cached client holds a reference to ``target``, so its id cannot be reused.
+    # The client refers to `target`, so its id cannot be reused.
     key = target if isinstance(target, str) else id(target)
     with _making:
         client = _clients.get(key)

@@ -1,33 +1,22 @@
-"""Defines the interface that each storage engine, such as Redis or etcd, must implement.
-
-An engine builds requests, parses replies, and opens connections.
-
-The interface uses three more terms:
-
-* A turnstile is a lock's queue. A client joins it with `enter`, and quits it or releases the lock with `leave`.
-* A claim is one client's request in that queue. It is "admitted" when it gets the lock.
-* A cell is a stored value that only a lock's holder may write, after calling `open`.
+"""The interface that each engine implements. An engine builds requests, parses replies, and opens links.
 
 All engines keep these rules, and the tests in `testing.contract` check them:
 
-* Every operation can safely be sent twice. The engine recognises a repeated lock operation by the claim's id. It
-recognises a repeated write to a cell by its operation id, together with the `open` call that allowed the write.
-* A delayed `enter` must not take a lock for a client that has already left. So when `leave` names a claim that the
-engine does not know, the engine remembers that claim for `TOMBSTONE_S` seconds. A client can also ask for this by
-passing ``tombstone=True`` to `leave`. An `enter` for a remembered claim is refused with the reply TOMBSTONED. A
-repeated `leave` for a remembered claim gets the same reply as the first.
-* Every operation on a queue first removes expired claims. If that makes room, waiting claims are admitted and notified.
-* The fencing tokens of a queue always increase, in the order of admission. Tokens that come from a clock increase even
-after the engine has lost its data, provided that the clock is right.
-* Notifications are only hints. They may be lost, repeated or late. Replies contain the same information.
+* Every operation can safely be sent twice. The engine recognises a repeated one by the claim's id, and a repeated
+  write to a cell by its opening and operation id.
+* A delayed `enter` must not create a claim for a client that has already left. So a `leave` of an unknown claim, or
+  one with ``tombstone=True``, writes a tombstone for `TOMBSTONE_S`. An `enter` of that claim is then answered
+  TOMBSTONED, and a repeated `leave` gets the same reply as the first.
+* Every operation on a turnstile first removes expired claims. If that makes room, waiters are admitted and signalled.
+* The tokens of a turnstile always increase, in the order of admission. Tokens that come from a clock increase even
+  after the engine has lost its data, provided that the clock is right.
+* Signals are only hints. They may be lost, repeated or late. Replies contain the same information.
 * The reply WAITING says when to ask again, because a claim ahead may have expired by then. If a change of the queue
-makes an earlier time necessary, the waiter is sent CHECK. An operation that admits only a batch does the same.
-* The notification WANTED tells a lock's holders that someone else wants the lock. It is sent once, when another claim
-starts to wait or is refused because of ``nowait``.
-* A claim may get the lock while others still wait. Its client is then sent WANTED just before ADMITTED, and so knows
-from the start that others wait. Replies about such a claim have ``wanted`` set.
-* Without server-side scripts, WANTED notifications cost extra requests. Engines that have no scripts may therefore
-delay them until the holder's first renewal.
+  makes an earlier time necessary, the waiter is sent CHECK. An operation that admits only a batch does the same.
+* WANTED is sent to the holders once, when another claim starts to wait or is refused because of ``nowait``.
+* A claim that is admitted while others still wait is sent WANTED just before ADMITTED, and replies about it have
+  ``wanted`` set.
+* An engine without server-side scripts may delay WANTED until the holder's first renewal, to save requests.
 """
 
 from __future__ import annotations
@@ -46,14 +35,10 @@ LISTEN_S = 5.0
 Scope = Literal["process", "machine", "fleet"]
 
 LAYOUT = 1
-"""The version of the format in which locks and lock-protected values are stored on the server. Data of
-another version is refused.
-"""
+"""The version of the format of stored turnstiles and cells. Data of another version is refused."""
 
 TOMBSTONE_S = 900.0
-"""How many seconds the server remembers a cancelled lock request, in order to refuse a late copy of it. TCP may deliver
-a delayed copy for this long.
-"""
+"""How long a claim's tombstone lasts. TCP may deliver a delayed request for this long."""
 
 UNRENEWED_SHARE = 0.6
 """A waiting claim is renewed while more than this share of its TTL is left. It learns by itself what happens later."""
@@ -78,26 +63,26 @@ class Capabilities:
     cells: bool
     groups: bool
     survives_restart: bool
-    """Whether locks and stored values are kept when the engine's server restarts."""
+    """Whether locks and cells are kept when the engine's server restarts."""
     token_survives_failover: bool
     """Whether fencing tokens keep increasing after a failover to a replica."""
     token_source: str
     min_ttl_s: float
     max_value_bytes: int
     ttl_s: float | None = None
-    """The default lease length in seconds on an engine that ties leases to client sessions, such as
-    ZooKeeper. None on other engines.
+    """The default lease length in seconds on an engine that ties leases to client sessions, such as ZooKeeper. None on
+    other engines.
 
     The length comes from the session's timeout: a lease lasts until it is released or the session ends. It cannot be
     handed to another process.
 
-    The client gets the notification UNSURE as soon as its session may have ended, and GONE when it certainly has.
+    The client gets the signal UNSURE as soon as its session may have ended, and GONE when it certainly has.
     """
     tied: bool = False
-    """Whether the server also ends a client's leases when that client's connection for notifications breaks.
+    """Whether the server also ends a client's leases when that client's connection for signals breaks.
 
-    When the client notices a break, it at once gets the notification UNSURE. That means that its
-    leases may already have ended.
+    When the client notices a break, it at once gets the signal UNSURE. That means that its leases may already have
+    ended.
     """
     renewed_by_any: bool = True
     """Whether any client of the engine can renew a lease. If False, only the client that requested the lock can."""
@@ -105,10 +90,7 @@ class Capabilities:
 
 @dataclass(slots=True)
 class Request(Generic[T]):
-    """One request to a lock engine, such as Redis.
-
-    ``body`` is the request in that engine's own format. ``parse`` converts the engine's reply into the result.
-    """
+    """One request: its ``body`` in the engine's own format, and a function to ``parse`` the reply."""
 
     op: str
     body: Any
@@ -118,29 +100,26 @@ class Request(Generic[T]):
 
 
 Deliver = Callable[[Signal], None]
-"""A callback that receives each notification from the lock engine. It must not block, and any thread may call it."""
+"""Receives each signal. It must not block, and any thread may call it."""
 
 
 class BlockingLink(Protocol):
-    """Connections to an engine (a storage system such as Redis), shared by all threads of a process.
+    """The connections to an engine that all threads of a process share.
 
-    Any thread may call any method, also after an interrupt such as Ctrl-C.
+    Any thread may call any method, also after an interrupt such as Ctrl-C. A link may also have the attribute
+    ``reading``, a `SignalReading`.
     """
-
-    # Implementations may also have an attribute `reading`, a `runtimes.threads.SignalReading`. It lets a thread that
-    # waits for a lock read from the connection itself, which is faster than using a background thread.
 
     @property
     def inbox(self) -> str:
-        """The channel on which the server notifies this client, for example that it has been granted a lock."""
+        """The channel on which the engine signals this client."""
         ...
 
     @property
     def lifeline(self) -> int | None:
-        """A file descriptor that stays open while this client is alive. It is None unless the engine is SQLite.
+        """On SQLite, a file descriptor whose closing frees this client's claims. None on other engines.
 
-        On SQLite, holdfast treats the client as dead and frees its locks once the descriptor is closed. A child process
-        that inherits the descriptor keeps it open.
+        A child process that inherits the descriptor keeps it open.
         """
         ...
 
@@ -153,31 +132,23 @@ class BlockingLink(Protocol):
         ...
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        """Send several requests to the server, and return a reply or an exception for each. They go out together if the
-        engine supports that, and otherwise one by one.
-        """
+        """Send several requests, together if the engine can, and return a reply or an exception for each."""
         ...
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        """Subscribe to the server's notifications, such as "you got the lock", and call ``deliver`` for each. Return
-        False if already subscribed.
+        """Subscribe to signals, and call ``deliver`` for each. Return False if already subscribed.
 
-        ``resync`` is called whenever notifications may have been missed, for example after a reconnect.
-
-        Raises an error if the server cannot be reached; the caller can then try again.
+        ``resync`` is called whenever signals may have been missed, as after a reconnect. If the engine cannot be
+        reached, this raises, and the caller can try again.
         """
         ...
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        """Subscribe to changes of the lock ``turnstile``. This client is then notified whenever a client joins
-        or leaves the lock's queue.
-
-        Call `listen` first: it sets the function that gets the notifications.
-        """
+        """Ask for a signal whenever a claim enters or leaves ``turnstile``. Call `listen` first."""
         ...
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        """Stop notifying this client of changes to the queue ``turnstile``."""
+        """Undo `watch`."""
 
     def close(self) -> None:
         """Close all connections."""
@@ -189,7 +160,7 @@ class BlockingLink(Protocol):
 
 
 class AsyncLink(Protocol):
-    """Connections to an engine (a storage system such as Redis), shared by all tasks of an event loop."""
+    """The same as `BlockingLink`, for all tasks of an event loop."""
 
     @property
     def inbox(self) -> str: ...
@@ -213,10 +184,9 @@ class AsyncLink(Protocol):
 
 
 class Engine(Protocol):
-    """The driver for one engine that stores locks and other shared state, such as the Redis server at one URL.
+    """One place that stores turnstiles and cells, such as the Redis server at one URL.
 
-    Its methods build requests and do no I/O. The requests are sent through the connections that
-    `blocking_link` or `async_link` creates.
+    Its methods build requests and do no I/O. Its links send them.
     """
 
     @property
@@ -224,23 +194,19 @@ class Engine(Protocol):
 
     @property
     def identity(self) -> str:
-        """A string that identifies the database in which this driver stores locks. Two drivers that use the same
-        data have the same identity.
-        """
+        """A text that is the same for engines that use the same data."""
         ...
 
     def blocking_link(self) -> BlockingLink:
-        """Create the object that manages a blocking client's connections to the lock
-        server. It connects on first use.
+        """Return a link for threads, which connects on first use.
+
+        Neither this method nor that first use may import modules. Both can run inside a signal handler, which may have
+        interrupted an import of the same module.
         """
-        # Do not import modules in this method, or on the first use of a connection. Both can run inside a signal
-        # handler, and the signal may have interrupted an import of the same module.
         ...
 
     def async_link(self) -> AsyncLink:
-        """Create the object that manages an async client's connections to this engine, on the running event
-        loop. It connects on first use.
-        """
+        """Return a link for the running event loop, which connects on first use."""
         ...
 
     def ping(self) -> Request[None]:
@@ -248,104 +214,67 @@ class Engine(Protocol):
         ...
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build a request to acquire the lock ``turnstile``, or to queue for it. ``claim`` identifies this attempt.
+        """Build a request that adds ``claim`` to the queue. A repetition returns the claim's present status.
 
-        The server replies with one of these:
-
-        - ADMITTED: the client now holds the lock.
-        - WAITING: the client is in the queue.
-        - BUSY: the lock is taken and ``nowait`` is set, so the client was not queued.
-        - TOMBSTONED: the client had already cancelled this attempt.
-
-        On WAITING and BUSY, the server notifies the lock's holders that someone wants it. Resending the request is
-        safe, and returns the current status.
-
-        Raises `Misuse` if clients disagree on the lock's maximum number of holders. Semaphores skip this check, so that
-        they can be resized while in use.
+        The reply is ADMITTED, WAITING, BUSY (it does not fit and ``nowait`` is set) or TOMBSTONED. On WAITING and BUSY,
+        the holders are sent WANTED. Raises `Misuse` if clients disagree on the capacity, except for a semaphore.
         """
         ...
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        """Build a request that releases a lock or stops waiting for it. ``turnstile`` is the lock's queue, and
-        ``claim_id`` identifies the entry to remove from it.
+        """Build a request that removes a claim, and admits those that then fit. The result says whether it existed.
 
-        If that entry holds the lock, the lock passes to the next waiting clients. The request's result says
-        whether the entry existed.
-
-        If ``tombstone`` is true, the server remembers the removal, so that a delayed `enter` request
-        cannot add the entry again.
+        With ``tombstone``, a delayed `enter` cannot add the claim again.
         """
         ...
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        """Build the requests that keep a client's held locks and queued lock requests from expiring.
+        """Build the requests that extend claims, in batches. Each reply maps ids to ADMITTED, WAITING or GONE.
 
-        ``items`` is a list of ``(lock, lock request)`` pairs. A long list is split into batches. The server's reply
-        maps each lock request's id to ADMITTED (held), WAITING or GONE.
-
-        Renewing also saves each lock request's current notification address, ``inbox``, on the server.
+        Renewing also stores each claim's present ``inbox``.
         """
         ...
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
-        """Build a request that returns the queue of a lock, with its holders and waiting clients."""
+        """Build a request for the claims of a turnstile."""
         ...
 
     def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        """Build a request that lists locks, elections and similar objects by their full names, such as
-        ``lock:invoice``. Only names that start with ``prefix`` are included.
-
-        The list is sorted, and comes in a single reply. Use `page` if it may be long.
+        """Build a request for all turnstiles whose address starts with ``prefix``, sorted. Use `page` for
+        long lists.
         """
         ...
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        """Build a request for one page of the list of objects on the server, such as locks and elections.
+        """Build a request for one page of the turnstiles. Both ``inv`` and ``lock:inv`` match the lock "invoice".
 
-        ``prefix`` filters the list: both ``inv`` and ``lock:inv`` match the lock named "invoice".
-
-        Leave ``start`` empty for the first page, then pass the previous page's ``next`` field. The list is not sorted,
-        and an object may appear on two pages.
+        ``start`` is empty, or the previous page's ``next``. The list is not sorted, and a turnstile may be on two
+        pages.
         """
         ...
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        """Build a request that opens the stored record ``cell`` for writing and returns its value.
-        The request is safe to retry.
-
-        ``fence`` is the writer's fencing token. From then on, the server rejects writes to the record
-        that carry an older token.
-        """
+        """Build a request that raises the cell's fence, and returns its value."""
         ...
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        """Build a request that atomically updates the stored record ``cell``. It succeeds only if ``version`` and the
-        fencing token ``fence`` match the record's.
+        """Build a request that atomically updates a cell, if it has exactly this ``version`` and ``fence``.
 
-        A record holds a byte string and a dict. ``value`` replaces the byte string, unless it is None. ``changes`` set
-        or delete keys in the dict.
-
-        ``op_id`` is an idempotency key that makes retries safe.
+        ``value`` replaces the value, unless it is None. ``changes`` set or delete entries. ``op_id`` makes retries
+        safe. The cost must depend only on how much is written, and not on the cell's size, except in the document
+        engine.
         """
-        # The cost of this request must depend only on how much data it writes, not on how much the record already
-        # contains. The exception is the document engine, which writes a cell's whole document.
         ...
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
-        """Build a request that reads the stored record named ``cell``. The record has two parts: a main value, and
-        a set of key-value entries.
-
-        ``keys`` says which entries to read; None means all. ``with_value=False`` leaves out the main value, which
-        saves time if it is large.
-        """
+        """Build a request that reads a cell: the entries ``keys`` (None for all), and the value if ``with_value``."""
         ...
 
     def drop(self, cell: str) -> Request[bool]:
-        """Build a request that deletes the stored value ``cell``. The result says whether it existed.
+        """Build a request that deletes a cell. The result says whether it existed.
 
-        Unlike a write, a deletion succeeds even if the caller does not hold the value's lock. So delete only values
-        that nobody writes to any more.
+        This checks no fence, so drop only cells that nobody writes any more.
         """
         ...

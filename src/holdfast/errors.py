@@ -53,11 +53,7 @@ class Misuse(HoldfastError, ValueError):
 
 
 def other_layout(what: str, found: object, known: int) -> Misuse:
-    """Return the error for data that another release of holdfast stored in a format that this release cannot read.
-
-    ``what`` describes the data, ``found`` is its format version (layout), and ``known`` is the
-    version that this release reads.
-    """
+    """Return the error for data of the layout ``found``, where this release reads ``known``."""
     if (number := str(found)).isdecimal() and int(number) < known:
         return Misuse(
             f"{what} has layout {found}, an older storage format, but this release of holdfast reads only "

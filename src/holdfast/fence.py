@@ -60,9 +60,6 @@ def token_of(token: int | HasToken) -> int:
     return number
 
 
-# The following functions check fencing tokens for rows of an SQL database.
-
-
 def sql(
     table: str, key: Mapping[str, Any], token: int | HasToken, *, column: str = "fence", mark: str = "%s"
 ) -> tuple[str, list[Any]]:
@@ -134,9 +131,6 @@ def row(
     )
 
 
-# The following code checks fencing tokens for keys in Redis.
-
-
 def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments: Any) -> Any:
     """Run a Redis command on ``key`` under the fencing token ``token``, and return the reply.
 
@@ -184,14 +178,12 @@ def _is_cross_slot(error: Exception) -> bool:
 
 @lru_cache(maxsize=1 << 10)
 def _fence_keys(key: str) -> tuple[str, str]:
-    """Return the name of the Redis key that stores the fencing token of ``key``, and a fallback name for Redis Cluster.
+    """Return the Redis key that stores the fence of ``key``, and a fallback for Redis Cluster.
 
-    A cluster needs the token in the same hash slot as ``key``, so it uses the fallback when the first name hashes
-    elsewhere. If the first name works everywhere, the fallback is ''.
+    The fallback is for a first name that hashes to another slot than ``key``, and is otherwise ''.
     """
-    # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash tag,
-    # and put both keys into the same hash slot. A key that already has a hash tag just gets the suffix. Do not change
-    # these names, because existing tokens are stored under them.
+    # The braces are a hash tag, which puts both keys into one slot. Do not change these names: existing tokens are
+    # stored under them.
     name = f"{key}:fence" if re.search(r"\{[^}]", key) else f"{{{key}}}:fence"
     slot = _slot(key)
     if _slot(name) == slot:
@@ -201,15 +193,12 @@ def _fence_keys(key: str) -> tuple[str, str]:
 
 
 def _slot(key: str) -> int:
-    """Return the hash slot of a key on a Redis cluster."""
     tag = re.match(r"[^{]*\{([^}]+)\}", key)
     return crc_hqx((tag[1] if tag else key).encode(), 0) % 16384
 
 
 def _result(reply: Any, token: int, key: str) -> Any:
-    """Extract a Redis command's result from ``reply``, the reply of the script that checks the fencing token before
-    running the command. Raises `StaleToken` if ``token`` was too old for ``key``.
-    """
+    """Return the command's result from the script's reply, or raise `StaleToken`."""
     if not reply[0]:
         raise StaleToken(
             f"token {token} is too old for the key {key!r}: another client has held the lock in the meantime"

@@ -1,8 +1,4 @@
-"""The immutable data types that holdfast's client code exchanges with its storage engines, such as Redis.
-
-They describe locks (`Turnstile`), requests for locks (`Claim`), the stored values that locks
-protect, and notifications.
-"""
+"""The immutable data that clients exchange with engines: turnstiles, claims, cells and signals."""
 
 from __future__ import annotations
 
@@ -18,9 +14,7 @@ UNBOUNDED = 1 << 30
 """The capacity of groups, which admit every claim, and of read-write locks."""
 
 RESIZABLE = "semaphore"
-"""The only kind of lock whose number of permits may change while clients hold it or wait for
-it (see `core.turnstile`).
-"""
+"""The only kind of turnstile whose capacity may change while it is in use."""
 
 NEVER_S = float("inf")
 
@@ -48,15 +42,12 @@ def check_name(name: object, what: str = "name") -> str:
 
 @dataclass(frozen=True, slots=True)
 class Turnstile:
-    """A named queue on the server, in which clients wait for permits in order of arrival.
+    """A named queue with a capacity. Locks, semaphores, elections and groups are turnstiles."""
 
-    Locks, semaphores, elections and groups of processes are all implemented as such queues.
-    """
-
-    kind: str  # what the queue implements, such as "lock" or "semaphore"
+    kind: str  # such as "lock" or "semaphore"
     name: str
-    capacity: int  # how many permits clients may hold at once: 1 for a lock, more for a semaphore
-    announces: bool = False  # whether the server can notify other clients when one joins or leaves the queue
+    capacity: int
+    announces: bool = False  # whether watchers are signalled when a claim enters or leaves
 
     address: str = field(init=False, repr=False, compare=False, default="")
     """The kind and the name, as in ``lock:invoice``. It is unique within a namespace."""
@@ -66,49 +57,43 @@ class Turnstile:
 
     @property
     def resizable(self) -> bool:
-        """Whether ``capacity``, the number of permits, may be changed while clients hold the lock or wait for it."""
         return self.kind == RESIZABLE
 
 
 class Claim(NamedTuple):
-    """One client's entry in the queue of a lock, semaphore, election or group.
+    """One entry in the queue of a turnstile.
 
-    ``inbox`` names the channel on which the client receives notifications about this entry. ``owner`` is a readable
-    name for the client, and ``payload`` is any data that it attaches. Other clients can read both.
+    ``owner`` is a readable name for the client, and ``payload`` is any data that it attaches. Other clients can read
+    both.
     """
 
     id: str
     weight: int
     ttl_s: float
-    # The client's notification channel. The SQLite engine uses it to tell when the client has died, and then drops
-    # the client's lock request.
+    # The channel for the claim's signals. SQLite also tells by it when the client has died.
     inbox: str = ""
     owner: str = ""
     payload: bytes = b""
 
 
 class State(enum.IntEnum):
-    """The status of a claim (a client's entry in the queue of a lock).
-
-    Never change the meaning of an enum value. Different versions of holdfast send these values to each other.
-    """
+    """What the engine says of a claim. Never change these numbers: different releases send them to each other."""
 
     ADMITTED = 1
     WAITING = 2
-    # The lock is taken and the client asked not to wait, so its request was not added to the queue.
+    # The claim did not fit and asked not to wait, so it was not queued.
     BUSY = 3
-    # The server does not have this lock request: it has expired, was evicted, or never arrived.
+    # The claim has expired, was evicted, or never arrived.
     GONE = 4
-    # The client has already released this lock or withdrawn its request. The server keeps a tombstone, so that a
-    # delayed message cannot recreate the request.
+    # The claim has left, and its tombstone refuses this delayed request.
     TOMBSTONED = 5
 
 
 class ClaimStatus(NamedTuple):
-    """The server's reply when a client asks for a lock or renews its lease.
+    """The engine's answer to entering or renewing.
 
-    ``wanted`` is True if other clients are waiting for the lock. A waiting client should ask again after ``check_in_s``
-    seconds, when the leases of the clients ahead of it may have expired.
+    ``wanted`` says that others wait. A waiter should ask again after ``check_in_s``, when claims ahead may have
+    expired.
     """
 
     state: State
@@ -157,9 +142,7 @@ class Snapshot:
 
 
 class Listed(NamedTuple):
-    """One entry in a listing of locks, elections and groups, with the approximate numbers of clients that
-    hold it and that wait for it.
-    """
+    """A turnstile in a listing, with the approximate numbers of its holders and waiters."""
 
     turnstile: Turnstile
     admitted: int
@@ -167,10 +150,8 @@ class Listed(NamedTuple):
 
 
 class Page(NamedTuple):
-    """One page of a listing of what exists on a server, such as locks and elections. A page may be empty
-    even though more pages follow.
-
-    To get the next page, pass ``next`` as the request's ``start``. On the last page, ``next`` is empty.
+    """One page of a listing, which may be empty although more follow. ``next`` starts the next, and is "" at
+    the end.
     """
 
     found: tuple[Listed, ...]
@@ -183,15 +164,12 @@ def is_named(address: str, prefix: str) -> bool:
 
 
 class Fence(NamedTuple):
-    """The fencing token and related ids that a lock holder sends with each write. The server uses them to reject writes
-    from earlier holders of the lock.
-    """
+    """What a holder sends with each write to a cell: its turnstile's address, its token and its claim's id."""
 
-    turnstile: str  # the lock that the client holds, such as "lock:invoice"
+    turnstile: str
     token: int
-    claim: str  # the id of the request with which the client acquired the lock (`Claim.id`)
-    # One lock holder can create several write handles for the same data, all with the same fencing token. This is the
-    # handle's sequence number, starting at 1. Only the handle with the highest number may write.
+    claim: str
+    # A holder can open a cell several times. This counts from 1, and only the highest opening may write.
     opening: int
 
 
@@ -207,31 +185,27 @@ class Change(NamedTuple):
 
 
 class CellReply(NamedTuple):
-    """The server's reply when a client writes a lock-protected value, or requests write access to it."""
+    """The engine's reply to opening or writing a cell."""
 
-    # False if the server refused, for example because a later holder of the lock now has write access.
     accepted: bool
     version: int = 0
     token: int = 0
     value: bytes | None = None
-    # A write can set or delete several keys. This says for each key whether the server made the change.
+    # For each change, whether it was made.
     applied: tuple[bool, ...] = ()
-    # True if the server refused write access because the client holds the wrong lock. Each stored
-    # value belongs to one lock.
+    # Whether the cell belongs to another turnstile, whose address is then in `turnstile`.
     foreign: bool = False
-    # If `foreign` is True, this names the lock that a client must hold to write the value, such as "lock:invoice".
     turnstile: str = ""
-    # True if a replicated write was rejected overall, but some replicas may have stored it.
-    # Later reads may then return it.
+    # Whether some replicas may have stored a refused write. Later reads may then return it.
     unsure: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class CellSnapshot:
-    """A snapshot of a stored value that only a lock's holder may write. It is read without taking the lock.
+    """A snapshot of a cell. It is read without taking the lock.
 
     ``version`` rises with each write. ``token`` is the fencing token of the last holder that got write access. Both are
-    0 for a value that has never had a writer.
+    0 for a cell that has never had a writer.
     """
 
     value: bytes | None = None
@@ -242,21 +216,18 @@ class CellSnapshot:
 
 
 class Signal(NamedTuple):
-    """A notification from the lock server that something may have changed, for example that a lock was
-    granted. It is not a POSIX signal.
-    """
+    """A notification from the engine that something may have changed. It is not a POSIX signal."""
 
     kind: str
-    # What the notification is about. This is usually the id of a lock request. For notifications of the kind CHANGED,
-    # it is a name such as "lock:invoice".
+    # The id of a claim, or for CHANGED the address of a turnstile.
     key: str = ""
 
 
-ADMITTED = "admitted"  # the client's request for the lock was granted
-WANTED = "wanted"  # other clients are waiting for a lock that this client holds
+ADMITTED = "admitted"
+WANTED = "wanted"  # others wait for what this claim holds
 CHECK = "check"  # the waiting claim should ask again: what is ahead of it may end sooner than it was told
-CHANGED = "changed"  # a client joined or left the queue of a watched lock or group
+CHANGED = "changed"  # a claim entered or left a watched turnstile
 UNSURE = "unsure"  # the connection that keeps the client's leases alive broke, so they may be lost
-GONE = "gone"  # the server no longer has this client's entry in the lock's queue
-LOST = "lost"  # Notifies a lock holder that its lease was lost. It comes from the client itself, not the server.
-NUDGE = "nudge"  # This only wakes a waiting thread or task. It is sent within this process, never by the server.
+GONE = "gone"  # the engine no longer has this claim
+LOST = "lost"  # from the client itself: the lease was lost
+NUDGE = "nudge"  # from the client itself: this only wakes a thread or task

@@ -20,21 +20,15 @@ from ..errors import Misuse, Unsupported
 RenewerKind = Literal["here", "process"]
 
 HANG_S = 30.0
-"""The default for ``hang_s``, in seconds. A helper process renews a stalled program's leases for at most this long.
-After that, it treats the program as hung and lets the leases expire.
-"""
+"""The default for how long the helper renews a stalled program's leases, before it takes the program for hung."""
 
 
 def helper_for(
     renewer: RenewerKind, target: Any, namespace: str, engine: Engine, hang_s: float
 ) -> Callable[[], RenewalHelper] | None:
-    """Return a factory for the helper process that renews a client's leases, or None if no helper is wanted.
+    """Return a factory for the helper process, or None for ``renewer="here"``.
 
-    ``renewer`` is "process" to use a helper, or "here" to renew leases only in the client's own process. If the
-    client's process hangs, the helper keeps renewing for ``hang_s`` seconds.
-
-    Raises `Misuse` for invalid arguments, and `Unsupported` if the lock engine does not let
-    another process renew leases.
+    Raises `Misuse` for invalid arguments, and `Unsupported` if no other process can renew this engine's leases.
     """
     if renewer not in get_args(RenewerKind):
         raise Misuse(

@@ -24,33 +24,25 @@ from ..engines import engine_for
 from .shared_table import TABLE_FD, SharedTable, TableLease
 
 RENEW_SHARE = 1 / 2
-"""The fraction of a lease's TTL after which the helper process renews the lease. The main program normally renews
-earlier, so the helper steps in only if the program is late.
-"""
+"""The share of a TTL after which the helper renews a lease. The program renews earlier, unless it is late."""
 
 MANY_FDS = 1 << 16
 
 LEAST_PAUSE_S, MOST_PAUSE_S = 0.002, 5.0
 MOST_CALL_S = 5.0
 ENDS_IN_S = 0.5
-"""How many seconds the helper process stays alive after the main program has exited, so that lease
-renewals in progress can finish.
-"""
+"""How long the helper outlives the program, so that renewals in progress can finish."""
 
 
 class SharedLease(NamedTuple):
-    """A lease that the main program has listed in shared memory, so that a helper process can renew it. ``row`` is
-    its position in that list.
-    """
+    """A lease and its row in the shared table."""
 
     row: int
     lease: TableLease
 
     @property
     def due(self) -> float:
-        """The time at which the helper process should step in and renew this lease, if the main program
-        has not renewed it by then.
-        """
+        """When the helper renews this lease, unless the program has done so by then."""
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 
 
@@ -63,11 +55,7 @@ def in_thread(work: Callable[[], None]) -> None:
 
 
 class RenewalLoop:
-    """The main loop of a helper process that renews its parent's leases.
-
-    ``program`` is the parent's process id. Renewal requests are sent in the background: each is passed as a function to
-    the callback ``start``, which runs it in a thread.
-    """
+    """The helper's main loop. ``program`` is the parent's process id, and ``start`` runs a call in the background."""
 
     def __init__(
         self,
@@ -88,19 +76,13 @@ class RenewalLoop:
         self._under_way: set[int] = set()
 
     def run(self, link: BlockingLink) -> None:
-        """Renew the parent process's leases whenever it fails to do so in time, until the parent exits. ``link`` is the
-        connection to the lock server.
-        """
+        """Renew the leases that are due, until the program exits."""
         while not self.ended and os.getppid() == self.program:
             self.changed.clear()
             self.changed.wait(self.check(link))
 
     def check(self, link: BlockingLink) -> float:
-        """Start renewing any leases that the main program has not renewed in time. Return the number of
-        seconds until the next check.
-
-        This method runs in a helper process. ``link`` is its connection to the lock server.
-        """
+        """Start the renewals that are due, and return the seconds until the next check."""
         header = self.table.read_header()
         if header is None:
             return LEAST_PAUSE_S
@@ -108,8 +90,7 @@ class RenewalLoop:
         leases = [SharedLease(row, lease) for row in range(header.rows) if (lease := self.table.read(row))]
         leases = [one for one in leases if now < one.lease.deadline and now < one.lease.hold_until]
         if now < header.beat + self.hang_s:
-            # A program that hangs must lose its locks, so renew its leases only if its last heartbeat
-            # is less than `hang_s` old.
+            # A program that hangs must lose its locks.
             for one in leases:
                 if one.due <= now + one.lease.claim.ttl_s / 12 and one.lease.number not in self._under_way:
                     self._under_way.add(one.lease.number)
@@ -130,9 +111,7 @@ class RenewalLoop:
                 self.changed.set()
 
     def _renew(self, link: BlockingLink, call: RenewalCall[SharedLease]) -> bool:
-        """Renew the batch of leases ``call`` over the server connection ``link``. Return False if any of
-        the requests got no reply.
-        """
+        """Renew a batch of leases. Return False if a request got no reply."""
         sent, answered = clock.now(), True
         by_id = {one.lease.claim.id: one for one in call.claims}
         requests = list(self.engine.renew([(one.lease.turnstile, one.lease.claim) for one in call.claims]))
@@ -147,11 +126,7 @@ class RenewalLoop:
         return answered
 
     def listen(self) -> None:
-        """Read stdin, and wake the renewal loop whenever a byte arrives. The parent process sends
-        one when its leases change.
-
-        Exit this process when stdin closes, which means that the parent has ended.
-        """
+        """Wake the loop at each byte on stdin, and exit this process when stdin closes."""
         while os.read(0, 4096):
             self.changed.set()
         self.ended = True
@@ -166,7 +141,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     settings: dict[str, Any] = json.loads(sys.stdin.buffer.readline() or b"{}")
-    # This helper process may have inherited file descriptors that libraries in its parent process opened. Close them.
+    # Libraries of the program may have left descriptors inheritable.
     os.closerange(TABLE_FD + 1, MANY_FDS)
     table = SharedTable(TABLE_FD)
     table.close()

@@ -1,7 +1,4 @@
-"""Starts and stops the helper process that renews a program's leases while the program is stalled.
-
-This code runs in the main program. It tells the helper about the leases by writing them into a table in shared memory.
-"""
+"""The program's side: starts and stops the helper process, and writes the leases into the shared table."""
 
 from __future__ import annotations
 
@@ -25,14 +22,10 @@ from .shared_table import ROWS, TABLE_FD, SharedTable, TableHeader, TableLease
 log = get_logger("holdfast.renewer")
 
 CHECKS = 6
-"""How many times per TTL the helper process reads the list of leases to renew. The shortest TTL counts. That way, the
-helper notices a new lease before its renewal is due.
-"""
+"""How many times per shortest TTL the helper reads the table, so that it sees a new lease before that is due."""
 
 STARTS, IN_S = 5, 60.0
-"""The helper process that renews leases is started at most ``STARTS`` times within ``IN_S`` seconds. This keeps a
-crashing helper from being restarted in a tight loop.
-"""
+"""The helper is started at most ``STARTS`` times within ``IN_S``, in case it keeps crashing."""
 
 _NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0) | getattr(socket, "MSG_DONTWAIT", 0)
 
@@ -48,25 +41,19 @@ class RenewerProcess:
         self._starts: deque[float] = deque(maxlen=STARTS)
         self._dismissed = False
         self._numbers = itertools.count(1)
-        # Leases are passed to a renewal subprocess through a table in shared memory. This maps each lease's id to
-        # (table row, serial number). A lease's serial number is never reused.
+        # The row and the number of each claim. Numbers are never reused.
         self._rows: dict[str, tuple[int, int]] = {}
         self._free: list[int] = []
         self._used = 0
         self._warned_full = False
         self._check_s = float("inf")
 
-    # The following methods tell the helper process which leases to renew.
-
     def add(self, claim_state: ClaimState) -> None:
-        """Register a lease with the helper process that renews this client's leases. Start that
-        process if it is not running.
-        """
+        """Write a lease into the table, and start the helper if it is not running."""
         with self._lock:
             if claim_state.ended or self._dismissed or not self._make_table():
                 return
-            # Leases are passed to the helper process as rows of a table in shared memory. If this lease still has a row
-            # from an earlier registration, remove it first.
+            # The lease may still have a row.
             self.drop(claim_state)
             table, row = self._table, self._free.pop() if self._free else self._used
             assert table is not None
@@ -90,26 +77,21 @@ class RenewerProcess:
                 self._child.wake()
 
     def update(self, claim_state: ClaimState) -> None:
-        """Pass the new deadline of a lease to the helper process that renews this client's leases."""
+        """Write a lease's new deadline."""
         with self._lock:
             if self._table is not None and (known := self._rows.get(claim_state.claim.id)):
                 row, number = known
                 self._table.write(row, _table_lease(number, claim_state))
 
     def drop(self, claim_state: ClaimState) -> None:
-        """Tell the process that renews this client's leases to stop renewing one of them."""
+        """Stop the helper's renewals of a lease."""
         with self._lock:
             if self._table is not None and (known := self._rows.pop(claim_state.claim.id, None)):
                 self._table.erase(known[0])
                 self._free.append(known[0])
 
-    # The following methods start, supervise and stop the helper process that renews the leases.
-
     def beat(self) -> None:
-        """Send a heartbeat to the helper process that renews leases, to show that the main process is not hung.
-
-        Restart the helper if it has exited.
-        """
+        """Show the helper that the program does not hang. Restart the helper if it has exited."""
         with self._lock:
             if self._table is not None and not self._dismissed:
                 self._write_header(self._table)
@@ -120,10 +102,8 @@ class RenewerProcess:
         table.write_header(TableHeader(clock.now(), self._used, self._check_s))
 
     def _make_table(self) -> bool:
-        """Start the subprocess that renews this client's leases, unless it is already running. First create the
-        shared-memory table that lists the leases, if necessary.
-
-        An `OSError` is logged, not raised. Return False if the table could not be created.
+        """Create the table and start the helper, where needed. Log an `OSError`, and return whether there is
+        a table.
         """
         try:
             descriptors.check()
@@ -162,17 +142,14 @@ class RenewerProcess:
         self._child = _Child(table, {**self._settings, "program": os.getpid()})
 
     def dismiss(self) -> None:
-        """Ask the helper process to exit. It will no longer renew this client's leases."""
+        """Ask the helper to exit."""
         with self._lock:
             self._dismissed = True
             if self._child is not None:
                 self._child.close()
 
     def has_ended(self, *, kill: bool) -> bool:
-        """Return whether the subprocess that renews leases has exited.
-
-        If it is still running and ``kill`` is true, kill it and return False. Call again to confirm that it is gone.
-        """
+        """Return whether the helper has exited. If not, and with ``kill``, kill it: a later call confirms its end."""
         with self._lock:
             if self._child is not None:
                 if self._child.code is None:
@@ -187,9 +164,7 @@ class RenewerProcess:
             return True
 
     def abandon(self) -> None:
-        """Close the inherited handles to the lease-renewal process after a fork. Call this in the child. The renewal
-        process keeps working for the parent.
-        """
+        """In a forked child, close the inherited handles. The helper keeps working for the parent."""
         child, table, self._child, self._table = self._child, self._table, None, None
         self._dismissed = True
         if child is not None:
@@ -199,11 +174,7 @@ class RenewerProcess:
 
 
 class _Child:
-    """A running helper process that renews this program's leases, and the socket to it.
-
-    The helper is started as a new interpreter. A fork would not work, because holdfast makes a
-    forked child forget all leases.
-    """
+    """A running helper, and the socket to it. It is a new interpreter, since a forked child forgets all leases."""
 
     def __init__(self, table: SharedTable, settings: dict[str, object]) -> None:
         self._code: int | None = None
@@ -230,8 +201,7 @@ class _Child:
                 ours.close()
                 raise
         self._finalizer = weakref.finalize(self, _kill, self._pid, ours, os.getpid())
-        # The finalizer need not run when this program exits: the helper process that renews leases ends by itself
-        # once its socket is closed.
+        # At exit, the helper ends by itself, because its socket is closed.
         self._finalizer.atexit = False
 
     @property
@@ -250,23 +220,19 @@ class _Child:
         return self._code
 
     def wake(self) -> None:
-        """Wake the helper process that renews leases, so that it looks for new leases at once."""
+        """Make the helper look for new leases at once."""
         with contextlib.suppress(OSError):
             self._socket.send(b"\n", _NO_SIGNAL)
 
     def close(self) -> None:
-        """Close the socket to the process that renews leases, which ends that process."""
+        """Close the socket, which ends the helper."""
         self._socket.close()
 
     def kill(self) -> None:
-        """Send SIGKILL to the process that renews leases, if it is running."""
         if self.code is None:
             os.kill(self._pid, signal.SIGKILL)
 
     def abandon(self) -> None:
-        """In a forked child, close the inherited socket to the helper process that renews leases. The helper
-        keeps working for the parent.
-        """
         self._finalizer.detach()
         self._socket.close()
 
@@ -279,11 +245,7 @@ def _python() -> str:
 
 
 def _kill(pid: int, ours: socket.socket, program: int) -> None:
-    """Kill the helper process ``pid``, which renews a client's leases. This is called when the client is
-    garbage-collected without having been closed.
-
-    Also close ``ours``, the client's end of the socket to that process.
-    """
+    """End the helper of a client that was garbage-collected without being closed."""
     ours.close()
     if os.getpid() != program:  # a forked child may collect the client before it notices the fork
         return

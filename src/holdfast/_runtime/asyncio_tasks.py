@@ -1,4 +1,4 @@
-"""Runs holdfast's code for locks and elections on one asyncio event loop, by implementing the `Runtime` interface."""
+"""The runtime for one asyncio event loop."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def anyio_shield() -> contextlib.AbstractContextManager[object]:
 
 
 class TaskMailbox:
-    """A queue of notifications for one asyncio task. Any thread may add one."""
+    """The mailbox of an asyncio task."""
 
     __slots__ = ("_loop", "_signals", "_thread_id", "_waiter")
 
@@ -64,10 +64,7 @@ class TaskMailbox:
                 self._waiter.set_result(None)
 
     async def get(self, timeout_s: float | None) -> Signal | None:
-        """Wait for the next notification, and return it.
-
-        Return None after the timeout. Without a timeout, wait for ever.
-        """
+        """Return the next signal, or None after the timeout."""
         if not self._signals:
             self._waiter = self._loop.create_future()
             timer = None if timeout_s is None else self._loop.call_later(timeout_s, self._wake)
@@ -93,32 +90,24 @@ class BlockCanceller:
         self._fired = False
 
     def fire(self) -> None:
-        """Cancel the task that is running a lock's ``async with`` block, because the lease was lost. Do nothing if
-        the block has already ended.
-        """
+        """Cancel the task, unless its block has already ended."""
         if self._armed and not self._task.get_loop().is_closed():
             self._fired = True
             self._task.cancel("the lease was lost")
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Call this when an asyncio task leaves a block that a lease protects. From then on, losing the lease
-        no longer cancels the task.
-
-        ``error`` is the exception that ended the block, or None. Return True if it is a cancellation caused
-        solely by the loss of the lease.
+        """End the block, which raised ``error`` or None. Return whether that is a cancellation only by the
+        lost lease.
         """
         self._armed = False
         if not self._fired:
             return False
-        # Withdraw the cancellation that the lost lease caused. If other code has also cancelled the task, return False
-        # so that its cancellation propagates.
+        # If other code has also cancelled the task, its cancellation must propagate.
         return self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
 
 
 class _TaskValues(dict[Any, Any]):
-    """Task-local storage: a dictionary of values that belong to one asyncio task and are
-    discarded together with that task.
-    """
+    """The values of one task, which are discarded with it."""
 
     __slots__ = ("__weakref__", "_task")
 
@@ -131,9 +120,7 @@ class _TaskValues(dict[Any, Any]):
 
 
 class AsyncioRuntime:
-    """The asyncio implementation of `Runtime`. It gives the locking code a clock, requests to the server, and
-    background tasks, all on one event loop.
-    """
+    """The `Runtime` of one event loop."""
 
     def __init__(self, link: AsyncLink, now: Callable[[], float] = clock.now) -> None:
         self.link = link
@@ -277,7 +264,7 @@ class AsyncioRuntime:
         return self._loop.is_closed()
 
     async def close(self) -> None:
-        """Close the connections to the lock server, and cancel all background tasks."""
+        """Close the link, and cancel all background tasks."""
         try:
             await self.link.close()
         finally:

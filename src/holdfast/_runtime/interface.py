@@ -1,8 +1,4 @@
-"""Defines `Runtime`, the interface through which the code for locks and elections reaches the outside world.
-
-It covers the clock, requests to the engine, notifications and background work. The code for locks and elections uses
-only this interface, and never imports a clock, socket, thread or event loop itself.
-"""
+"""`Runtime`, through which the protocols reach the clock, the engine, signals and background work."""
 
 from __future__ import annotations
 
@@ -17,35 +13,24 @@ T = TypeVar("T")
 
 
 class Mailbox(Protocol):
-    """A queue of notifications for one waiting thread or task."""
+    """A queue of signals for one waiting thread or task."""
 
     def post(self, signal: Signal) -> None:
-        """Put the notification ``signal`` into this queue, and wake the thread or task that waits for one.
-
-        Never blocks; any thread or finalizer may call this.
-        """
+        """Add a signal, and wake the waiter. Never blocks; any thread or finalizer may call this."""
         ...
 
 
 class Runtime(Protocol):
-    """The interface through which the locking code reads the clock, sends requests, receives notifications
-    and starts background work.
-
-    There are implementations for threads, asyncio and trio, so that the same coroutines run on all three. In
-    the one for threads, the async methods block instead of suspending. The simulator has its own
-    implementation, which uses virtual time.
-    """
+    """All that a protocol needs from outside. In the runtime for threads, the async methods block and never suspend."""
 
     @property
     def inbox(self) -> str:
-        """The address at which the lock server notifies this client, for example when a lock becomes available."""
+        """The channel on which the engine signals this client."""
         ...
 
     @property
     def link(self) -> Any:
-        """The object that manages this client's connections to the lock server. Its methods are blocking if the client
-        uses threads, and asynchronous if it uses asyncio.
-        """
+        """The client's `BlockingLink` or `AsyncLink`."""
         ...
 
     def now(self) -> float:
@@ -85,32 +70,26 @@ class Runtime(Protocol):
         ...
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        """Send several requests to the lock server at once. Return a reply or an exception for each of them."""
+        """Send several requests at once, and return a reply or an exception for each."""
         ...
 
     def mailbox(self) -> Mailbox:
-        """Return a new queue of notifications for the running thread or task."""
+        """Return a new mailbox for the running thread or task."""
         ...
 
     async def wait_signal(self, mailbox: Any, deadline: float) -> Signal | None:
-        """Wait for the next notification in a mailbox, and return it. Return None if none comes before ``deadline``."""
+        """Return the next signal, or None if none comes before ``deadline``."""
         ...
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Subscribe to the engine's notifications about this client's locks.
-
-        ``deliver`` is called with each notification, and ``resync`` whenever some may have been missed. Returns False
-        if the client was already subscribed.
-        """
+        """Subscribe to signals, as `BlockingLink.listen` does."""
         ...
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
-        """Ask the lock server to notify this client whenever someone joins or leaves the queue
-        of the lock ``turnstile``.
-        """
+        """Ask for a signal whenever a claim enters or leaves ``turnstile``."""
 
     async def unwatch(self, turnstile: Turnstile) -> None:
-        """Stop receiving the server's notifications about a lock. ``turnstile`` identifies the lock."""
+        """Undo `watch`."""
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         """Run ``cleanup`` to completion, even if the caller is interrupted or cancelled meanwhile.

@@ -1,7 +1,6 @@
-"""Runs holdfast's code for locks and elections in ordinary threads, without an event loop.
+"""The runtime for threads.
 
-That code is written as coroutines, which await the methods of a `Runtime`. The methods here are declared ``async``, but
-simply block the thread and never suspend. So `drive` can run such a coroutine to its end with a single ``send(None)``.
+Its methods are declared ``async``, but block and never suspend. So `drive` runs a protocol by a single ``send(None)``.
 """
 
 from __future__ import annotations
@@ -26,9 +25,7 @@ from ..model import NEVER_S, Signal, Turnstile
 T = TypeVar("T")
 
 LONGEST_S = 86400.0
-"""The longest time, in seconds, to sleep in one system call. System calls reject very large timeouts, so a longer wait
-is split into several sleeps.
-"""
+"""The longest sleep in one system call, which would reject a very large timeout."""
 
 
 def drive(protocol: Coroutine[Any, Any, T]) -> T:
@@ -45,10 +42,7 @@ def drive(protocol: Coroutine[Any, Any, T]) -> T:
 
 
 def refuse_subinterpreter() -> None:
-    """Raise `Unsupported` in a subinterpreter that allows no daemon threads.
-
-    Such threads renew the leases and receive notifications.
-    """
+    """Raise `Unsupported` in a subinterpreter that allows no daemon threads, which renewals and signals need."""
     try:
         threading.Thread(daemon=True)
     except RuntimeError as error:
@@ -59,50 +53,37 @@ def refuse_subinterpreter() -> None:
 
 
 class SignalReading(Protocol):
-    """An interface that lets a thread that is waiting for a lock read the lock server's notifications directly. That is
-    faster than having a background thread relay them.
+    """Lets a waiting thread read signals from the link itself, which is faster than a background thread.
 
-    Only one thread reads at a time, and it forwards notifications that are meant for other threads.
+    Only one thread reads at a time, and it forwards the signals that are meant for others.
     """
 
     def begin(self, reader: object) -> bool:
-        """Make the calling thread the one that reads notifications from the lock server. By default, a
-        background thread reads them.
-
-        ``reader`` identifies the caller. Return False if another caller is already reading.
-        """
+        """Take over the reading from the background thread. Return False if another caller is already reading."""
         ...
 
     def end(self, reader: object) -> None:
-        """Stop reading notifications from the lock server, so that another thread can take over. Only one
-        thread can read them at a time.
-
-        ``reader`` identifies the calling thread. Do nothing if it is not the one that is reading.
-        """
+        """Stop reading, if ``reader`` is the one that reads."""
         ...
 
     def wait(self, timeout_s: float) -> None:
-        """Wait up to ``timeout_s`` seconds for notifications from the lock server, and pass each one to the
-        thread that it is meant for.
-        """
+        """Wait up to ``timeout_s`` for signals, and deliver them."""
         ...
 
     def interrupt(self) -> None:
-        """Wake the thread that waits for notifications. Never blocks; any thread or finalizer may call this."""
+        """End a `wait`. Never blocks; any thread or finalizer may call this."""
         ...
 
 
 class ThreadMailbox:
-    """A queue of notifications for one thread. Any thread may add one."""
+    """The mailbox of a thread."""
 
     __slots__ = ("_interrupt", "_queues")
 
     def __init__(self) -> None:
-        # The queue is created on first use, since it is often not needed. If two threads race to create it, each
-        # appends one to this list, and both use the first.
+        # The queue is often not needed, so it is created on first use. If two threads race, both use the first.
         self._queues: list[ThreadQueue[Signal]] = []
-        # While a thread is blocked reading notifications from the server, other threads can call this function to wake
-        # it. It is None if no such read is in progress.
+        # Wakes this mailbox's thread while it reads from the link.
         self._interrupt: Callable[[], None] | None = None
 
     @property
@@ -118,22 +99,14 @@ class ThreadMailbox:
             interrupt()
 
     def get(self, timeout_s: float | None) -> Signal | None:
-        """Wait for the next notification, and return it.
-
-        Return None after the timeout. Without a timeout, wait for ever.
-        """
+        """Return the next signal, or None after the timeout."""
         try:
             return self._queue.get(timeout_s)
         except queue.Empty:
             return None
 
     def read(self, reading: SignalReading, timeout_s: float | None) -> Signal | None:
-        """Wait for this thread's next notification from the lock server, and return it. Return None
-        after ``timeout_s`` seconds.
-
-        All threads share one connection, passed as ``reading``. One waiting thread at a time listens on it, and
-        forwards notifications to the others.
-        """
+        """Do the same as `get`, but read from the link meanwhile, unless another thread does."""
         try:
             try:
                 if not reading.begin(self):
@@ -155,11 +128,7 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """A thread started by holdfast, as opposed to one of the application's threads.
-
-    An application thread that is waiting for a lock may be used to read the server's notifications for all threads.
-    Threads of this class are never used for that.
-    """
+    """One of holdfast's own threads, which never takes over the reading of signals."""
 
     def _delete(self) -> None:
         # Under gevent this is a greenlet. It survives a fork, but `threading` has forgotten it when it ends.
@@ -168,11 +137,7 @@ class _Background(threading.Thread):
 
 
 class ThreadRuntime:
-    """The implementation of `Runtime` (clock, I/O and background work for the locking code) for the
-    blocking API, based on threads.
-
-    Its ``async`` methods block the calling thread instead of suspending, so they need no event loop.
-    """
+    """The `Runtime` of the blocking API."""
 
     def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
         refuse_subinterpreter()

@@ -1,10 +1,7 @@
-"""Runs holdfast's code for locks and elections on trio, by implementing the `Runtime` interface.
+"""The runtime for trio.
 
-The asynchronous connections to the engines need asyncio. So this module uses the blocking connections, and sends each
-request from a worker thread. Waiting for a lock needs no thread.
-
-A task can be cancelled while it waits or sleeps. During a request to the engine, cancellation is delayed
-until the request has finished.
+The asynchronous links need asyncio. So this uses a blocking link, and sends each request from a worker thread. Waiting
+for a lock needs no thread. During a request, cancellation is delayed until it has finished.
 """
 
 from __future__ import annotations
@@ -37,7 +34,7 @@ log = get_logger("holdfast.trio")
 
 
 class TrioMailbox:
-    """A queue of notifications for one task of trio. Any thread may add one."""
+    """The mailbox of a trio task."""
 
     __slots__ = ("_run", "_signals", "_waiter")
 
@@ -56,7 +53,7 @@ class TrioMailbox:
             self._waiter.set()
 
     async def get(self, timeout_s: float) -> Signal | None:
-        """Wait for the next notification, and return it. Return None if none comes in time."""
+        """Return the next signal, or None after the timeout."""
         with trio.CancelScope(deadline=trio.current_time() + timeout_s):
             while not self._signals:
                 self._waiter = trio.Event()
@@ -72,27 +69,21 @@ class BlockCanceller:
         self._scope.__enter__()
 
     def fire(self) -> None:
-        """Cancel the trio cancel scope around a lock's ``async with`` block, because the lease was lost."""
         self._scope.cancel()
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Exit the trio cancel scope when the guarded block of code has ended. Return whether the block was cancelled
-        because its lease was lost.
-
-        ``error`` is the exception with which the block ended, or None. It may be an exception group that
-        contains the cancellation.
-        """
+        """End the block, which raised ``error`` or None. Return whether the lost lease cancelled it."""
         try:
             caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
         except BaseException:
-            # If `error` is an exception group, trio takes this scope's cancellation out of the group and raises the
-            # rest. Ignoring that is safe, because the caller still has the whole group in `error`.
+            # From an exception group, trio takes out this scope's cancellation and raises the rest. The caller still
+            # has the whole group in `error`.
             return True
         return error is not None and bool(caught)
 
 
 class TrioRuntime:
-    """An adapter that runs holdfast's lock protocols under trio. It lasts for one call of ``trio.run``."""
+    """The `Runtime` of one call of ``trio.run``."""
 
     def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
         refuse_subinterpreter()
@@ -124,8 +115,7 @@ class TrioRuntime:
 
     async def _in_thread(self, function: Callable[..., T], *args: Any, is_batch: bool = False) -> T:
         with trio.CancelScope(shield=True):
-            # Shield the call from cancellation, because it may be releasing a lock, which must happen even
-            # if the task was cancelled.
+            # The call may be a release, which must happen even if the task was cancelled.
             threads = self._batch_threads if is_batch else self._threads
             return await trio.to_thread.run_sync(function, *args, limiter=threads)
         raise AssertionError(
@@ -181,9 +171,7 @@ class TrioRuntime:
         return scope
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Schedule the user's ``callback`` to be called in trio's event loop. If it returns a
-        coroutine, run that as a new task.
-        """
+        """Call a user's function in trio's event loop. If it returns a coroutine, run that as a task."""
         self._run.run_sync_soon(self._notify, callback, args)
 
     def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
@@ -214,7 +202,7 @@ class TrioRuntime:
             self._closed.set()
 
     async def close(self) -> None:
-        """Cancel all background tasks, and close the connections to the lock server."""
+        """Cancel all background tasks, and close the link."""
         for scope in list(self._background):
             scope.cancel()
         with trio.CancelScope(shield=True):

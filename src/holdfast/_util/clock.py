@@ -1,8 +1,8 @@
-"""The clock functions that holdfast uses for timeouts and for the expiry of leases.
+"""The clocks for timeouts and leases.
 
-Test libraries such as freezegun fake the time by patching `time.monotonic` and `time.time` in every module
-that imports them. They do not recognise the wrappers defined here. So leases follow the real time even while a
-test has frozen the clock.
+Test libraries such as freezegun fake the time by patching `time.monotonic` and `time.time` in every module that imports
+them. They do not recognise the wrappers defined here. So leases follow the real time even while a test has frozen the
+clock.
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""Makes user-supplied text safe for logs and messages. Control characters, including newlines, are replaced, and
-passwords in URLs are hidden.
-"""
+"""Makes text safe for logs and messages."""
 
 from __future__ import annotations
 
@@ -10,10 +8,9 @@ from .secret_url import without_passwords
 
 
 def printable(text: str) -> str:
-    """Return ``text`` in a form that is safe to print on one line. Replace control characters, and
-    hide any passwords in URLs.
+    """Return ``text`` for one line, without control characters and the passwords of URLs.
 
-    Use this for the names of locks and their holders, since any client of the server can choose those.
+    Use this for the names of locks and their holders, since any client of the engine can choose those.
     """
     text = without_passwords(text)
     if text.isprintable():
@@ -29,10 +26,7 @@ def get_logger(name: str) -> logging.Logger:
 
 
 def _sanitize_record(record: logging.LogRecord) -> bool:
-    """Sanitize the arguments of a log record: hide passwords in URLs, and replace control characters with U+FFFD.
-
-    This is a logging filter. It always returns True, so no record is dropped.
-    """
+    """Make the arguments of a log record `printable`. This filter drops no record."""
     if isinstance(record.args, tuple):
         record.args = tuple(map(_safe, record.args))
     return True

@@ -42,7 +42,5 @@ def count(number: int, what: str, plural: str = "") -> str:
 
 
 def _rounded(value: float) -> float:
-    """Round a number to three significant digits. Call this before choosing a unit; otherwise 999.7
-    would be printed as 1e+03.
-    """
+    """Round to three significant digits before a unit is chosen, or 999.7 would be printed as 1e+03."""
     return float(f"{value:.3g}")

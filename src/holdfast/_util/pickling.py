@@ -1,10 +1,6 @@
-"""Support for pickling and copying holdfast's clients and stores, so that they can be passed to
-`multiprocessing` workers.
+"""Pickles clients and stores, so that they can be passed to `multiprocessing` workers.
 
-Only the arguments that created the object are pickled. The other process creates a new object from
-them, with its own connections.
-
-`copy.copy` and `copy.deepcopy` do not duplicate a client. They return the same object.
+Only the arguments that created the object are pickled. The other process makes a new object, with its own connections.
 """
 
 from __future__ import annotations
@@ -42,17 +38,12 @@ class StaysInProcess(OneInProcess):
         )
 
 
-# Unpickled clients are cached by their pickled bytes, so that all tasks that pass the same client to a worker process
-# share one instance and its connection.
+# By their pickles, so that all tasks that pass one client to a worker process share its connections.
 _restored: dict[bytes, Any] = {}
 
 
 def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callable[[bytes], Any], tuple[bytes]]:
-    """Implement ``__reduce__`` by pickling the factory ``make`` in place of the object. Unpickling calls
-    ``make()`` to build a new object.
-
-    Raises `Misuse` if the object is closed or ``make`` cannot be pickled. ``kind`` names the object in those errors.
-    """
+    """Implement ``__reduce__`` by the factory ``make``. Raises `Misuse` if it is closed or cannot be pickled."""
     if is_closed:
         raise Misuse(f"this {kind} was closed, and cannot be passed to another process")
     try:
@@ -67,10 +58,7 @@ def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callabl
 
 
 def restore(data: bytes) -> Any:
-    """Recreate a client or store from its pickled ``data``.
-
-    Repeated calls with the same ``data`` return the same object, unless that object has been closed.
-    """
+    """Return the client or store of this pickle: the same one each time, unless it has been closed."""
     found = _restored.get(data)
     if found is None or found._closed:
         found = _restored[data] = pickle.loads(data)()

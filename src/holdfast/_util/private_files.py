@@ -33,8 +33,8 @@ def make_file(path: Path) -> None:
     # under a temporary name, where SQLite cannot have locked it.
     draft = new_draft(path)
     give_to_owner(draft, path.parent)
-    # Link the temporary file to `path`. This can fail for two harmless reasons. Another process may have just created
-    # the file. Or the file system may have no hard links, and then SQLite creates the file itself later.
+    # This fails harmlessly if another process has just created the file, or if the file system has no hard links.
+    # SQLite then creates the file itself.
     with contextlib.suppress(OSError):
         os.link(draft, os.path.realpath(path))
     os.unlink(draft)

@@ -61,11 +61,7 @@ class SecretUrl(str):
 
 
 class _UrlPart(str):
-    """A substring of a secret URL, that is, of a URL with a password in it. Its ``repr()`` shows only ``***``.
-
-    Some debugging tools shorten a long string by slicing it. If the slice were a plain `str`, they
-    could display the password.
-    """
+    """A slice of a secret URL. Its ``repr()`` is ``***``, since some debugging tools shorten strings by slicing."""
 
     __slots__ = ()
 

@@ -1,8 +1,4 @@
-"""`ThreadQueue`, a queue between threads that replaces `queue.SimpleQueue`.
-
-In CPython 3.11 and 3.12, ``SimpleQueue.get(timeout=…)`` can ignore its timeout and hang. This queue
-always honours the timeout.
-"""
+"""`ThreadQueue`, a queue between threads that always honours its timeout."""
 
 from __future__ import annotations
 
@@ -31,7 +27,6 @@ def is_background(thread: threading.Thread) -> bool:
 
 
 def longest_sleep_s() -> float:
-    """Return the maximum time in seconds that the calling thread should sleep in one go."""
     return threading.TIMEOUT_MAX if is_background(threading.current_thread()) else SIGNALS_S
 
 
@@ -83,5 +78,4 @@ class ThreadQueue(Generic[T]):
                 return item
 
     def is_empty(self) -> bool:
-        """Return whether the queue is empty, so that `get` would have to wait."""
         return self._items.empty()

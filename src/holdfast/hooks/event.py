@@ -65,10 +65,10 @@ class Event(NamedTuple):
     ``turnstile.address`` combines the two, as in ``lock:invoice``.
     """
     claim: Claim
-    """The client's request for the lock. ``claim.id`` is the id under which the engine stores the request.
+    """The claim. ``claim.id`` is the id under which the engine stores it.
 
-    ``claim.weight`` is the number of permits requested. For a read-write lock, it is 1 for a reader
-    and much larger for a writer.
+    ``claim.weight`` is the number of permits requested. For a read-write lock, it is 1 for a reader and much larger for
+    a writer.
 
     ``claim.id`` is empty while waiting within the process for a ``sticky=True`` lock, because no request is sent.
     """
@@ -100,18 +100,15 @@ It should return quickly. Errors that it raises are logged and ignored."""
 
 
 _ids = itertools.count(1)
-# A user's monitoring callback can itself cause lease events, for example by releasing a lock. Such events wait in
-# `_this_thread.postponed` until the callback returns.
+# A hook can itself cause events, as by releasing a lock. These wait in `_this_thread.postponed` until it returns.
 _this_thread = threading.local()
 
 
 class LeaseLife:
-    """A dispatcher that delivers the events of one lease, such as "held" and "released", to the user's
-    hooks (monitoring callbacks).
+    """Delivers the events of one lease to the hooks, each once and in a consistent order.
 
-    Several threads may report events at the same time, or report one event twice. The hooks still get each
-    event once and in a consistent order. While one thread runs the hooks, other threads queue their events for
-    it to deliver, and do not wait.
+    Several threads may report events at the same time, or one event twice. While one thread runs the hooks, the others
+    queue their events for it, and do not wait.
     """
 
     __slots__ = ("_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_reported", "_since", "_steps")
@@ -121,8 +118,7 @@ class LeaseLife:
         self._hooks = hooks
         self._engine = engine
         self._now = now
-        # When the attempt to acquire the lock began. Once the lock is acquired, this is reset
-        # to the time of acquisition.
+        # When the attempt began, and later when the lease was acquired.
         self._since = now()
         self._reported: set[str] = set()
         self._is_over = False
@@ -130,16 +126,11 @@ class LeaseLife:
         self._delivering = threading.Lock()
 
     def step(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "") -> None:
-        """Report an event, such as "held" or "released", to the user's monitoring callbacks.
-
-        The arguments become the fields of the same names in an `Event`. The call may return before the event is
-        delivered, if another thread is busy delivering.
-        """
+        """Report an event. If another thread is delivering, this may return before the hooks have got it."""
         self._steps.append((kind, turnstile, claim, token, why))
         postponed: deque[LeaseLife] | None = getattr(_this_thread, "postponed", None)
         if postponed is not None:
-            # This is a nested call: one of the user's callbacks is already running on this thread. That callback may be
-            # holding locks, so deliver the new event only after it returns.
+            # A hook is running in this thread, and may hold locks.
             postponed.append(self)
             return
         postponed = _this_thread.postponed = deque[LeaseLife]((self,))
@@ -175,13 +166,10 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Decide how to report a lock event to the user's callbacks. ``kind`` is the event's name, such as "held".
+        """Return the kind to report, or "" for a duplicate or an event out of order.
 
-        Return '' to drop a duplicate or out-of-order event. Otherwise return the name to report, usually ``kind``. But
-        a caller that already holds the lock cannot give up waiting, so "gave_up" then becomes "released", for example.
+        The reports of several threads can conflict. So "gave_up" after "held" becomes "released", for example.
         """
-        # Several threads report what happens to a lock, so their reports can repeat or conflict. For example, one
-        # thread may report "got the lock" just as another reports "gave up waiting".
         held = "held" in self._reported
         if self._is_over:
             return ""

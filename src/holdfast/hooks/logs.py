@@ -13,11 +13,10 @@ LEVELS = {"lost": logging.ERROR, "unsure": logging.WARNING, "gave_up": logging.I
 
 
 class LeaseLogRecord(logging.LogRecord):
-    """A log record for a lease `Event`, with the event's values as plain string and number attributes.
+    """A log record with an event's values as plain attributes.
 
-    The `Event` object itself is stored through ``__slots__``, to keep it out of the record's ``__dict__``. Structured
-    log formatters write out that whole dict, and cannot serialize an `Event`. In structlog, the key ``event`` would
-    also clash with the log message.
+    The `Event` itself is in a slot, and so not in the ``__dict__``: structured formatters write that out, and cannot
+    serialize it. In structlog, the key ``event`` would also clash with the message.
     """
 
     __slots__ = ("event",)

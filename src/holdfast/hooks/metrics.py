@@ -1,6 +1,4 @@
-"""Prometheus metrics about locks and other leases, such as wait and hold times. They are recorded by a hook that users
-pass to their holdfast client. Requires prometheus_client.
-"""
+"""The hook for Prometheus. Requires prometheus_client."""
 
 from __future__ import annotations
 
@@ -27,9 +25,7 @@ class PrometheusSeries(NamedTuple):
 
 
 class Prometheus:
-    """A monitoring hook that exports Prometheus metrics about leases, such as how many are held and how
-    long clients wait for them.
-    """
+    """A hook that records metrics in one registry."""
 
     def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:
         self._keys = SeriesKeys(label)
@@ -107,11 +103,7 @@ class Prometheus:
             series.held.dec()
 
     def _make(self, key: Key) -> PrometheusSeries:
-        """Create the Prometheus time series for ``key``, a tuple of label values.
-
-        The counter for each kind of event is created at 0 right away. Otherwise Prometheus would not see the first
-        event, such as a lost lease, as an increase.
-        """
+        """Create the series for ``key``. The counters start at 0, or Prometheus would not see the first event."""
         series = self._series[key] = PrometheusSeries(
             {kind: self._events.labels(*key, kind) for kind in KINDS},
             self._waiting.labels(*key),

@@ -30,12 +30,10 @@ Key = tuple[str, ...]
 
 
 class SeriesKeys:
-    """A callable that returns the metric labels for a lock event: the engine, the kind of lock, and
-    optionally a user-defined label.
+    """Returns an event's labels: the engine, the kind of lock, and the result of ``label`` if that is given.
 
-    The name of a lock is never used as a label. Names often contain ids (``invoice:42``), and each new name would
-    create time series that are never removed. Instead, the user's function ``label`` maps a lock's name to a label. To
-    limit memory use, only the first 200 distinct labels are kept; any further ones are replaced by ``other``.
+    A lock's name is never a label, since names often contain ids, and time series are never removed. After `MAX_LABELS`
+    distinct labels, further ones become ``other``.
     """
 
     def __init__(self, label: Label | None) -> None:
@@ -43,9 +41,6 @@ class SeriesKeys:
         self._labels: set[str] = set()
 
     def __call__(self, event: Event) -> Key:
-        """Return the metric labels for a lock event: the engine's name, the kind of lock, and a custom label if
-        the user has configured one.
-        """
         turnstile = event.turnstile
         if self._label is None:
             return event.engine, turnstile.kind

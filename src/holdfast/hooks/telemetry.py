@@ -24,7 +24,7 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 
 
 class OpenTelemetrySeries:
-    """The counters of lease events, such as acquisitions and losses, for one set of OpenTelemetry attributes."""
+    """The counts of events for one set of attributes."""
 
     __slots__ = ("attributes", "events", "held", "waiting")
 
@@ -35,7 +35,7 @@ class OpenTelemetrySeries:
 
 
 class OpenTelemetry:
-    """A hook (an event callback of a client) that reports lock activity to OpenTelemetry, as spans and metrics."""
+    """A hook that records spans and metrics."""
 
     def __init__(
         self, tracer_provider: TracerProvider | None, meter_provider: MeterProvider | None, label: Label | None
@@ -43,7 +43,7 @@ class OpenTelemetry:
         self._keys = SeriesKeys(label)
         self._series: dict[Key, OpenTelemetrySeries] = {}
         self._lock = threading.RLock()
-        self._holds: dict[int, Span] = {}  # the span of each held lease, by the lease's id (`Event.life`)
+        self._holds: dict[int, Span] = {}  # by `Event.life`
         self._watches_exit = False
         forks.in_child(self._forget)
         self._tracer = get_tracer("holdfast", __version__, tracer_provider)
@@ -72,9 +72,7 @@ class OpenTelemetry:
         self._trace(event)
 
     def _forget(self) -> None:
-        """Discard the OpenTelemetry spans and counts that a forked child inherited, since they
-        describe its parent's leases.
-        """
+        """Discard the spans and counts that a forked child inherited."""
         self._lock = threading.RLock()
         self._holds.clear()
         self._series.clear()

@@ -32,9 +32,7 @@ log = get_logger("holdfast.celery")
 OnBusy = Literal["retry", "skip", "wait"]
 
 SLACK_S = 1.0
-"""A safety margin, in seconds, for a Celery task that waits for a dead worker's lock to expire. It is added to the
-time that the lock has left.
-"""
+"""The margin that is added to the time that a dead worker's lease has left."""
 
 _lease: ContextVar[Lease | None] = ContextVar("holdfast_lease", default=None)
 
@@ -61,8 +59,8 @@ def locked(
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorate the function of a Celery task, so that each run holds the lock ``name``. Put it below ``@app.task``.
 
-    ``{argument}`` in the name is replaced by the value of that argument. ``ttl_s`` is the length of the lease, as in
-    `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
+    ``{argument}`` in the name is replaced by the value of that argument.
+    ``ttl_s`` is the length of the lease, as in `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
 
     ``on_busy`` says what a task does if the lock is taken:
 
@@ -70,14 +68,14 @@ def locked(
     - ``skip``: the task ends with the result None.
     - ``wait``: the task blocks its worker until the lock is free.
 
-    ``timeout_s`` is how many seconds a task waits for the lock. With ``retry`` and ``skip``, the default is 0. With
-    ``wait``, the default is no limit, and a timeout raises `AcquireTimeout`.
+    ``timeout_s`` is how many seconds a task waits for the lock. With
+    ``retry`` and ``skip``, the default is 0. With ``wait``, the default is no limit, and a timeout raises `AcquireTimeout`.
 
     Retries by this decorator never count towards the task's ``max_retries``.
 
     Special cases:
 
-    - If the lock server cannot be reached, ``retry`` and ``wait`` run the task again later.
+    - If the engine cannot be reached, ``retry`` and ``wait`` run the task again later.
     - A task that Celery executes eagerly cannot be retried, so it waits for the lock instead.
     - A task called as a plain function cannot be retried either. It raises the error, such as `AcquireTimeout`.
     - A killed worker's task may be redelivered. It then waits for that worker's lease to expire, even with ``skip``.
@@ -87,8 +85,7 @@ def locked(
     options: LockOptions = {"timeout_s": 0.0 if timeout_s is None and on_busy != "wait" else timeout_s}
     if ttl_s is not None:
         options["ttl_s"] = ttl_s
-    # Create a lock object only to validate the name and options, so that a mistake is reported now rather
-    # than when the first task runs.
+    # A bad name or option fails here already.
     client.lock(name, **options)
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
@@ -183,18 +180,14 @@ def _call_with_lease(lease: Lease, function: Callable[P, R], *args: P.args, **kw
 
 
 def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
-    """Return for how many more seconds the lock ``name`` may stay held by an earlier run of this task,
-    whose worker may have died.
+    """Return how long an earlier run with this ``task_id`` may still hold the lock, or 0 if none holds it.
 
-    Celery redelivers the task of a dead worker with the same ``task_id``. Return 0 if no task
-    with this id holds the lock.
+    Celery redelivers the task of a dead worker with the same id. A holder that is alive renews, and so stays longer.
     """
     if not task_id:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    # Find the lock holder with this task's id, and return the seconds until its lease expires. If that holder is still
-    # alive, it will renew the lease and keep the lock longer.
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 

@@ -34,13 +34,13 @@ Marks = dict[str, tuple[int, str]]
 class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
     """A scheduler for Celery beat: of several beat processes, only the elected leader sends tasks.
 
-    The leader records when it sent each entry of the schedule, so that the next leader continues from
-    there. If a leader dies before it has recorded that a task was sent, the next leader sends the task
-    again, with the same task id.
+    The leader records when it sent each entry of the schedule, so that the next leader continues from there. If a
+    leader dies before it has recorded that a task was sent, the next leader sends the task again, with the same task
+    id.
 
     The scheduler reads these Celery settings:
 
-    - ``holdfast_url``: the server for the election. The default is the environment variable HOLDFAST_URL.
+    - ``holdfast_url``: the engine for the election. The default is the environment variable HOLDFAST_URL.
     - ``holdfast_beat``: the name of the election. The default is ``celery-beat:`` plus the application's name.
     - ``holdfast_beat_ttl_s``: the seconds until a dead leader is replaced. The default is 15. On an engine with
       sessions, such as ZooKeeper, it is derived from the session timeout instead.
@@ -69,10 +69,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         return f"    . leader -> {self._election.name} on {self._client.capabilities.engine}"
 
     def tick(self, *args: Any, **options: Any) -> float:
-        """Run one iteration of Celery beat: send a task if one is due and this process is the leader.
-
-        Return the number of seconds to wait before the next iteration.
-        """
+        """Send a task if one is due and this process leads. Return the seconds until the next tick."""
         with self._tick_lock:
             return self._tick(*args, **options)
 
@@ -124,9 +121,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
                 leadership.resign()
 
     def _on_hand_over(self, request: HandOverRequest) -> None:
-        """Give up the leadership because another process has requested a hand-over. If Celery beat is sending tasks in
-        ``tick()``, wait for that to finish first.
-        """
+        """Resign, after a `tick` that is under way."""
         with self._tick_lock:
             leadership, self._leadership = self._leadership, None
             if leadership is not None:
@@ -138,9 +133,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         return self._leadership is not None and self._leadership.is_leader
 
     def _campaign(self) -> None:
-        """Wait until this Celery beat process is elected as the one that sends tasks. Then continue the schedule
-        where its predecessor stopped.
-        """
+        """Wait to be elected, and continue the schedule where the last leader stopped."""
         log.info(
             "Celery beat is on standby, and sends no tasks until it wins the leader election %s", self._election.name
         )
@@ -149,8 +142,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._written = {name: (count, at) for name, (count, at) in json.loads(cell.value or b"{}").items()}
         for name, (count, at) in self._written.items():
             entry = self.schedule.get(name)
-            # Restore this periodic task's run count and last run time from the server. If the local count is higher,
-            # keep the local values: this process ran the task but failed to save that.
+            # A higher local count means that this process sent the task, but failed to save that.
             if entry is not None and count >= entry.total_run_count:
                 entry.total_run_count, entry.last_run_at = (
                     count,
@@ -160,8 +152,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._leadership, self._cell = leadership, cell
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
-        # Save the schedule now, in case it has a new periodic task. Otherwise, after a failover, the next leader would
-        # count that task's first interval from zero again.
+        # Otherwise the next leader would count a new entry's first interval from zero again.
         self._write()
         log.info(
             "Celery beat has won the leader election %s, and now sends the scheduled tasks (fencing token %d)",

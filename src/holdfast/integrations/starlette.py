@@ -49,8 +49,7 @@ def lifespan(target: Any = None, **options: Any) -> Lifespan:
             yield {**state, "db": db}
     """
     target = SecretUrl(target) if isinstance(target, str) else target
-    # Create a client only to validate the arguments, so that a mistake is reported now rather than
-    # when the application starts.
+    # A bad argument fails here already, and not when the application starts.
     aio.connect(target, **options)
 
     @asynccontextmanager
@@ -76,8 +75,8 @@ def client(connection: HTTPConnection) -> aio.Client:
         ) from None
 
 
-# Mark the function `client` as async. Otherwise FastAPI would call it in a thread pool, where it would queue behind
-# blocking handlers. FastAPI will now await the function's result, which works because an `aio.Client` is awaitable.
+# FastAPI would otherwise call `client` in a thread pool, behind blocking handlers. It now awaits the result, which
+# works because an `aio.Client` is awaitable.
 if sys.version_info >= (3, 12):
     inspect.markcoroutinefunction(client)
 else:

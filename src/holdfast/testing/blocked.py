@@ -14,18 +14,12 @@ LOOKS = 20
 """How many consecutive checks must find a thread asleep at the same instruction before it counts as blocked."""
 
 RUNS_S = 1.0
-"""How many real seconds a test's simulated clock waits for a busy thread to pause. After that,
-simulated time moves on anyway.
-"""
+"""How many real seconds the simulated clock waits for a busy thread, so that it cannot hang the test."""
 
 
 @dataclass(slots=True)
 class _Place:
-    """A record of where a thread was last seen executing, used to detect that it is blocked.
-
-    ``instruction`` is the thread's position in the bytecode. ``looks`` counts the checks that found the thread sleeping
-    without having moved from there.
-    """
+    """Where a thread was last seen in the bytecode, and how many ``looks`` found it asleep there."""
 
     instruction: object
     runs_since: float
@@ -42,12 +36,7 @@ class BlockedThreads:
         self._places: weakref.WeakKeyDictionary[threading.Thread, _Place] = weakref.WeakKeyDictionary()
 
     def has(self, thread: threading.Thread, frame: FrameType | None) -> bool:
-        """Return whether ``thread`` counts as blocked, so that a test's simulated clock may advance. ``frame`` is the
-        thread's current stack frame.
-
-        A thread counts as blocked once several calls have found it asleep at the same instruction. A busy thread also
-        counts after `RUNS_S` real seconds, so that it cannot hang the test.
-        """
+        """Return whether ``thread`` was found asleep at one instruction `LOOKS` times, or has run for `RUNS_S`."""
         instruction = frame and (frame.f_code, frame.f_lasti)
         place = self._places.get(thread)
         if place is None:
@@ -61,9 +50,6 @@ class BlockedThreads:
         return place.looks >= LOOKS or monotonic() - place.runs_since > RUNS_S
 
     def forget(self, thread: threading.Thread) -> None:
-        """Discard what has been observed about ``thread``, so that the next check of whether it is
-        blocked starts from scratch.
-        """
         self._places.pop(thread, None)
 
 

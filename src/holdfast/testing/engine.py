@@ -1,7 +1,4 @@
-"""An in-memory lock engine for tests, with fault injection.
-
-A test can make chosen calls to the engine fail, or take a lock away from its holder.
-"""
+"""An engine in memory whose calls a test can make fail, and whose leases it can take away."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ OPS = frozenset(get_args(Op))
 
 
 class Fault(AbstractContextManager["Fault"]):
-    """A failure that a test has injected into the simulated lock server.
+    """A failure that a test has injected into the engine.
 
     If it is used as a context manager, the failure ends when the ``with`` block does.
     """
@@ -37,7 +34,7 @@ class Fault(AbstractContextManager["Fault"]):
 
 
 class ScriptedEngine(MemoryEngine):
-    """An in-memory lock engine for tests. A test can make chosen calls to it fail.
+    """An engine in memory for tests. A test can make chosen calls to it fail.
 
     All clients of one test share the same instance.
     """
@@ -80,11 +77,7 @@ class ScriptedEngine(MemoryEngine):
             fault.times_left = 0
 
     def next_fault(self, op: str) -> Fault | None:
-        """Return the fault that the test has scheduled for this call of the operation ``op``, or None
-        if the call should succeed.
-
-        Each fault is returned only as many times as the test has specified.
-        """
+        """Use up and return the fault for this call of ``op``, or return None if the call should succeed."""
         for fault in self.faults:
             if fault.times_left > 0 and fault.op in (None, op):
                 fault.times_left -= 1
@@ -93,10 +86,7 @@ class ScriptedEngine(MemoryEngine):
 
 
 def take_away(lease: LeaseBase) -> None:
-    """Make the holder of ``lease`` lose its lock, as if the lock server had evicted that holder.
-
-    The lease becomes LOST, and the next waiter gets the lock.
-    """
+    """Make ``lease`` LOST, as if its holder had been evicted. The next waiter is admitted."""
     session, claim_state = lease._session, lease._held_claim_state()  # pyright: ignore[reportPrivateUsage]
     leave = session.engine.leave(claim_state.turnstile, claim_state.claim.id, True)
     MemoryLink(cast(ScriptedEngine, session.engine)).call(leave, 1.0)
@@ -107,7 +97,7 @@ _LOSABLE: dict[type[Any], type[Any]] = {}
 
 
 def make_losable(handle: Any) -> None:
-    """Give the lease object ``handle`` a method ``lose()``. A test calls that method to simulate losing the lock."""
+    """Give a lease object the method ``lose()``."""
     kind: type[Any] = handle.__class__
     if kind not in _LOSABLE:
         _LOSABLE[kind] = type(f"Fake{kind.__name__}", (kind,), {"__slots__": (), "lose": take_away})
@@ -115,7 +105,7 @@ def make_losable(handle: Any) -> None:
 
 
 class ScriptedLink(MemoryLink):
-    """A blocking connection to an in-memory lock server for tests. It raises the errors that the test has scheduled."""
+    """A link that raises the errors that the test has scheduled."""
 
     engine: ScriptedEngine
 
@@ -135,9 +125,7 @@ class ScriptedLink(MemoryLink):
 
 
 class AsyncScriptedLink(AsyncMemoryLink):
-    """An asyncio connection to a `ScriptedEngine`, the in-memory lock server for tests. Its calls fail with the
-    errors that the test has set up.
-    """
+    """The same for asyncio."""
 
     def __init__(self, engine: ScriptedEngine) -> None:
         super().__init__(engine)

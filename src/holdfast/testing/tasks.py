@@ -26,23 +26,16 @@ LEAST_SLEEP_S = 0.001
 """Every sleep lasts at least this long, or a loop of sleeps of 0 seconds would never let time pass."""
 
 REAL_S = 1.0
-"""How many real seconds a waiting task gives other tasks to wake it. After that, it advances the test's simulated clock
-itself, so that the test cannot hang.
-"""
+"""How many real seconds a waiting task gives others to wake it, before it advances the clock itself."""
 
 QUIET_ITERATIONS = 20
-"""How many event loop iterations must pass without any task using the test client before all tasks count as idle. Only
-then does the simulated clock move on.
-"""
+"""How many iterations of the event loop must pass without a use of the client before the clock moves on."""
 
 MAX_ITERATIONS = 20_000
 
 
 class FakeTaskMailbox(TaskMailbox):
-    """A queue of notifications on which one asyncio task waits in a test.
-
-    The simulated clock can also wake the task without a notification, when the task's timeout is reached.
-    """
+    """A mailbox whose task the simulated clock can also wake without a signal."""
 
     __slots__ = ()
 
@@ -96,21 +89,12 @@ class AsyncClock:
         finally:
             self._moving = False
 
-    # The following methods are called by the client's runtime, not by tests.
-
     def use(self) -> None:
-        """Tell the test's simulated clock that an asyncio task is still busy. The clock advances only once
-        all tasks have gone quiet.
-        """
+        """Note that a task is still busy. The clock advances only once all are quiet."""
         self._steps += 1
 
     async def wait(self, mailbox: FakeTaskMailbox, deadline: float, moves_after_s: float) -> Signal | None:
-        """Return the next notification from the queue ``mailbox``, or None if the test's simulated clock
-        reaches ``deadline`` first.
-
-        After ``moves_after_s`` real seconds of waiting, this method advances the clock itself, one timer at a time.
-        That keeps the test from hanging.
-        """
+        """Return the next signal, or None at ``deadline``. After ``moves_after_s`` real seconds, advance the clock."""
         wait = object()
         self._waits[wait] = mailbox, deadline
         self._steps += 1
@@ -164,9 +148,7 @@ class AsyncClock:
 
 
 class FakeTasks(AsyncioRuntime):
-    """A replacement for the asyncio runtime in tests. Its sleeps and background tasks follow a simulated clock, and its
-    random number generator always returns 0.5.
-    """
+    """The asyncio runtime on a simulated clock. Its random numbers are always 0.5."""
 
     def __init__(self, engine: ScriptedEngine, clock: AsyncClock) -> None:
         super().__init__(engine.async_link(), clock.now)
@@ -194,9 +176,7 @@ class FakeTasks(AsyncioRuntime):
 
 
 class AsyncFakeSession(Session):
-    """The session (connection and lease state) of `AsyncFakeClient`. It adds a method ``lose()`` to each lease, with
-    which a test can simulate losing the lock.
-    """
+    """A session whose leases have the method ``lose()``."""
 
     def watch_handle(self, claim_state: ClaimState, handle: object) -> None:
         super().watch_handle(claim_state, handle)

@@ -1,4 +1,4 @@
-"""A fake holdfast client for testing synchronous (non-async) code, and the simulated clock that it runs on."""
+"""A fake client for testing blocking code, and the simulated clock that it runs on."""
 
 from __future__ import annotations
 
@@ -32,18 +32,14 @@ LEAST_SLEEP_S = 0.001
 """Every sleep lasts at least this long, or a loop of sleeps of 0 seconds would never let time pass."""
 
 REAL_S = 1.0
-"""How many real seconds a waiting thread gives other threads to wake it. After that, it advances the test's simulated
-clock itself, so that the test cannot hang.
-"""
+"""How many real seconds a waiting thread gives others to wake it, before it advances the clock itself."""
 
 STUCK_S = 10.0
-"""How many real seconds a test's simulated clock waits for all threads to block or finish before it advances. If they
-take longer, it raises `TimeoutError`.
-"""
+"""How many real seconds the clock waits for all threads to block or finish, before it raises `TimeoutError`."""
 
 
 class FakeThreadMailbox:
-    """A queue of notifications for one waiting thread. Each new one wakes the thread."""
+    """A mailbox that wakes its thread through the clock's condition."""
 
     __slots__ = ("_changed", "signals")
 
@@ -57,9 +53,7 @@ class FakeThreadMailbox:
             self._changed.notify_all()
 
     def begin_wait(self) -> None:
-        """Empty this thread's queue of notifications, so that its next wait is ended only by a new
-        notification and not by an old one.
-        """
+        """Drop old signals, so that only a new one ends the next wait."""
         self.signals.clear()
 
 
@@ -108,21 +102,12 @@ class Clock:
                 self._set(until)
                 self._settle()
 
-    # The following methods are called by the simulated client, not by tests.
-
     def use(self) -> None:
-        """Register the current thread with the test's simulated clock. Simulated time advances only while all
-        registered threads are blocked.
-        """
+        """Register the current thread. The clock advances only while all registered threads are blocked."""
         self._users.add(threading.current_thread())
 
     def wait(self, mailbox: FakeThreadMailbox, deadline: float, moves_after_s: float | None = None) -> Signal | None:
-        """Wait for the next notification in ``mailbox``, and return it. Return None if the simulated clock
-        reaches ``deadline`` first.
-
-        A test might never advance the clock, and would then hang here. So after ``moves_after_s`` seconds of real time,
-        this method starts to advance it. Each step goes to the earliest deadline of any waiting thread.
-        """
+        """Return the next signal, or None at ``deadline``. After ``moves_after_s`` real seconds, advance the clock."""
         with self.changed, self._waiting(mailbox, deadline) as me:
             if moves_after_s is None:
                 moves_after_s = self._patience_s(me)
@@ -140,11 +125,10 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Let simulated time advance while a test waits for a worker thread. Wrap
-        ``thread.join()`` in this context manager.
+        """Let the clock advance while the block joins a worker thread.
 
-        It yields a mailbox with one message in it. The test counts as idle only while that mailbox is empty. So the
-        worker must empty it with ``begin_wait()`` when it starts, and ``post()`` a message when it ends.
+        The caller counts as idle only while the yielded mailbox is empty. So the worker must call
+        ``begin_wait()`` when it starts, and ``post()`` when it ends.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))
@@ -152,15 +136,10 @@ class Clock:
             yield mailbox
 
     def start(self, thread: threading.Thread) -> None:
-        """Start one of holdfast's background threads, and register it so that the simulated clock advances only
-        while the thread is blocked.
-        """
+        """Start and register one of holdfast's background threads."""
         with self.changed:
             thread.start()
             self._spawned.add(thread)
-
-    # The following methods track which threads are waiting and which are still working, to decide when the
-    # simulated clock may advance.
 
     @contextlib.contextmanager
     def _waiting(self, mailbox: FakeThreadMailbox, deadline: float) -> Generator[threading.Thread]:
@@ -191,11 +170,7 @@ class Clock:
         return not mailbox.signals and self._now < deadline
 
     def _busy(self) -> threading.Thread | None:
-        """Return a thread that is still running and so keeps the simulated clock from
-        advancing, or None if there is none.
-
-        Only threads that make holdfast calls are considered, and never the calling thread.
-        """
+        """Return another thread that uses holdfast and still runs, or None."""
         frames = _current_frames()
         for thread in {*self._users, *self._spawned} - {threading.current_thread()}:
             if self._is_idle(thread):
@@ -206,14 +181,10 @@ class Clock:
                     return thread
         return None
 
-    # The following methods advance the simulated clock. The caller must hold the condition variable `changed`, which is
-    # released while a thread waits on it.
+    # From here on, the caller must hold `changed`.
 
     @contextlib.contextmanager
     def _move(self) -> Generator[None]:
-        """Mark the simulated clock as being advanced by the calling thread, until the ``with`` block ends. Other
-        threads that want to advance it wait, and are woken at the end.
-        """
         self._moving = True
         try:
             yield
@@ -222,9 +193,7 @@ class Clock:
             self.changed.notify_all()
 
     def _settle(self) -> None:
-        """Wait until it is safe to advance a test's simulated clock: all other threads that make holdfast calls
-        must have blocked or ended.
-        """
+        """Wait until all other threads that use holdfast have blocked or ended."""
         self._await(lambda: self._busy() is None, "the threads to come to rest")
 
     def _await(self, settled: Callable[[], bool], what: str) -> None:
@@ -261,10 +230,7 @@ def _current_frames() -> dict[int, FrameType]:
 
 
 def _is_in_blocking_call(frame: FrameType | None) -> bool:
-    """Return whether the thread that is executing ``frame`` is inside a blocking call of holdfast.
-
-    Such calls do their work through the function `drive`, so this looks for that function on the call stack.
-    """
+    """Return whether `drive` is on the stack of ``frame``."""
     while frame is not None:
         if frame.f_code is drive.__code__:
             return True
@@ -273,11 +239,7 @@ def _is_in_blocking_call(frame: FrameType | None) -> bool:
 
 
 class FakeThreads(ThreadRuntime):
-    """The object through which a synchronous test client sleeps, waits and starts background threads. All of
-    these follow a simulated clock.
-
-    Its random number generator always returns 0.5, so random delays are the same in every run.
-    """
+    """The thread runtime on a simulated clock. Its random numbers are always 0.5."""
 
     def __init__(self, engine: ScriptedEngine, clock: Clock) -> None:
         super().__init__(engine.blocking_link(), clock.now)
@@ -333,9 +295,7 @@ class FakeThreads(ThreadRuntime):
 
 
 class FakeSession(Session):
-    """The session behind `FakeClient`, the fake lock client for non-async tests. It gives each lease a ``lose()``
-    method, with which a test simulates losing the lock.
-    """
+    """A session whose leases have the method ``lose()``."""
 
     def watch_handle(self, claim_state: ClaimState, handle: object) -> None:
         super().watch_handle(claim_state, handle)
@@ -345,7 +305,7 @@ class FakeSession(Session):
 class FakeClient(sync.Client):
     """A fake holdfast client for testing non-async code. It keeps its locks in memory, and runs on a simulated clock.
 
-    ``clock.advance`` lets time pass. ``engine`` is the fake lock server, and ``engine.unavailable`` makes it fail.
+    ``clock.advance`` lets time pass. ``engine`` is the fake engine, and ``engine.unavailable`` makes it fail.
     """
 
     def __init__(self, engine: ScriptedEngine, clock: Clock, patience_s: float, hooks: Sequence[Hook]) -> None:

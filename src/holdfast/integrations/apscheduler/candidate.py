@@ -1,7 +1,4 @@
-"""Leader election among several APScheduler schedulers, to decide which of them runs the jobs.
-
-Each scheduler campaigns in a background thread.
-"""
+"""The election among APScheduler's schedulers, in which each campaigns from a background thread."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 
@@ -26,32 +23,20 @@ RETRY_S = 1.0
 """How long to wait before the next attempt after the engine did not answer."""
 
 WAIT_S = 10.0
-"""The timeout, in seconds, for one attempt to become the leader. After the scheduler is shut down, its election thread
-may go on waiting for up to this long.
-"""
+"""The timeout of one campaign. After a shutdown, the thread may go on waiting for this long."""
 
 RESIGN_S = 2.0
-"""How many seconds a scheduler's shutdown waits for its leadership to be released. Once it is released, another
-scheduler can take over at once.
-"""
+"""How long a shutdown waits for the resignation, after which another scheduler can take over at once."""
 
 LOOK_S = 0.25
-"""The interval, in seconds, at which the leader polls shared job stores for jobs that other processes have added.
-
-Such a job may be noticed late, so this interval is added to its misfire_grace_time.
-"""
+"""How often the leader polls shared job stores for other processes' jobs. This is added to their grace time."""
 
 MAX_POLL_FRACTION = 0.05
-"""The largest fraction of its time that the leading scheduler spends polling job stores for new jobs. If a store is
-slow, the leader polls less often.
-"""
+"""The largest share of its time that the leader spends polling. It polls a slow job store less often."""
 
 
 class SchedulerCandidate:
-    """An object that takes part in a leader election on behalf of one APScheduler scheduler. Only the winner runs jobs.
-
-    It also saves when each in-memory job last ran, so that the next leader can continue the schedule.
-    """
+    """One scheduler's part in the election. It also saves when each in-memory job last ran, for the next leader."""
 
     def __init__(self, scheduler: Any, client: Client, election: Election) -> None:
         self._scheduler = scheduler
@@ -59,56 +44,35 @@ class SchedulerCandidate:
         self._election = election
         self._leadership: Leadership | None = None
         self._has_led = False
-        """Whether this scheduler has just been the leader, or still is. It is reset before the scheduler
-        enters the election again.
-        """
+        """Whether this scheduler leads or has just led. It is reset before the next campaign."""
         self._last_runs = LastRuns()
         self._present: set[str] = set()
-        """The ids of the scheduler's in-memory jobs. APScheduler drops those jobs at shutdown, so this copy is needed
-        to save their last run times afterwards.
-        """
+        """The ids of the in-memory jobs. APScheduler drops them at shutdown, before their last runs are saved."""
         self._waits_since = monotonic()
         self._busy_at = -float("inf")
-        """The last time at which another scheduler was known to be the leader, as a `monotonic` timestamp."""
+        """When another scheduler was last known to lead, by `monotonic`."""
         self._leads_since = 0.0
         """When this scheduler began to lead, in seconds since 1970."""
         self._gap_s = 0.0
-        """For about how many seconds no scheduler was the leader, just before this one was elected. Time before this
-        scheduler started is not counted.
-
-        If a job became due before the election, its misfire grace time is extended by this amount.
+        """About how long there was no leader before this one, since this scheduler started. It extends the misfire
+        grace time of jobs that became due before the election.
         """
         self._private_gap_s = 0.0
-        """The seconds to add to the misfire grace time of an in-memory job that became due before
-        this scheduler was elected.
-
-        This process cannot tell how long there was no leader before it started. So it allows at least twice
-        the TTL of the leader's lock.
+        """The same for in-memory jobs. It is at least two TTLs, since the time before this process started is
+        unknown.
         """
         self._look_s = LOOK_S
         self._delay_s = 0.0
-        """The seconds to add to each job's misfire grace time, so that APScheduler does not skip a job that
-        this scheduler starts late.
-
-        That can happen when starting the job failed and has to be retried. It can also happen when another process
-        added the job, since this scheduler finds it only at the next poll.
-        """
+        """What is added to each job's misfire grace time: after a start that failed, or for a job that a poll found."""
         self._is_stored = False
-        """Whether the latest run times of all in-memory jobs have been saved on the lock server, where the
-        next leader can read them.
-        """
+        """Whether the last runs of all in-memory jobs are in the cell."""
         self._next_check_at = 0.0
-        """The time of the scheduler's next planned check for due jobs, in seconds since 1970. For a job that is due
-        earlier, the scheduler has to be woken.
-        """
+        """The Unix time of the scheduler's next check for due jobs. For an earlier job, it has to be woken."""
         self._request: HandOverRequest | None = None
-        """The request, if this scheduler has received one, to hand its leadership over to another scheduler."""
         self._news = threading.Event()
         self._closing = False
         self._thread = threading.Thread(target=self._run, name="holdfast-apscheduler", daemon=True)
         self._thread.start()
-
-    # The methods below are for the APScheduler scheduler to call. They run on its threads, not on `self._thread`.
 
     @property
     def leads(self) -> bool:
@@ -120,55 +84,35 @@ class SchedulerCandidate:
         self._closing = True
         self._news.set()
         if leads:
-            # Wait until the background thread has resigned as leader. A standby process can then take over at once,
-            # even if this program exits right away.
+            # A standby can then take over at once, even if this program exits right away.
             self._thread.join(RESIGN_S)
 
     def note_change(self) -> None:
-        """Report that the APScheduler scheduler was paused or resumed, or got a new job store. This wakes the
-        background thread that handles its leader election.
-        """
+        """Wake the thread: the scheduler was paused or resumed, or got a new job store."""
         self._news.set()
 
     def note_next_check(self, wait_s: float | None, failed: bool) -> None:
-        """Record that APScheduler will next check for due jobs in ``wait_s`` seconds. None
-        means that no check is planned.
-
-        Pass ``failed=True`` if some due jobs did not start. They then get a longer ``misfire_grace_time``, so that
-        APScheduler does not skip them as too late.
-        """
+        """Note when APScheduler next checks for due jobs (None for never), and whether some ``failed`` to start."""
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            # All jobs that a failover delayed have now started. They no longer need `_gap_s`, the extra seconds by
-            # which they were allowed to be late.
             self._gap_s = 0.0
-        # We wake APScheduler early for any job that is due before this time. The 0.1 s margin leaves out jobs that are
-        # due just before it wakes anyway.
+        # The margin leaves out jobs that are due just before APScheduler wakes anyway.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
-        """Record that the in-memory APScheduler job ``job`` ran at ``run_time``. A background thread saves this time on
-        the server, for whichever process takes over the schedule.
-        """
+        """Note a run of an in-memory job, which the thread saves for the next leader."""
         self._last_runs.note(job.id, run_time.timestamp())
         self._is_stored = False
         self._news.set()
 
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
-        """Return how many seconds to add to an APScheduler job's ``misfire_grace_time``, for the run due at
-        ``run_time``. This keeps APScheduler from skipping a run that was delayed, for example by a failover.
-
-        ``private`` is True for a job in an in-memory job store. After a failover, such a job may
-        get more time than others.
-        """
+        """Return what to add to a job's ``misfire_grace_time`` for this run. ``private`` means an in-memory job."""
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
         return max(self._delay_s, self._private_gap_s if private else self._gap_s)
 
     def continue_schedule(self, job: Any) -> None:
-        """Reschedule the APScheduler ``job`` after a failover. Its next run time is computed from when
-        another process last ran it.
-        """
+        """Compute the job's next run time from when another process last ran it."""
         last = self._last_runs.take(job.id)
         if last is None or job.next_run_time is None:  # APScheduler sets no next run time for a paused job
             return
@@ -177,8 +121,8 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # The job's schedule has no runs left, because another machine did the last one. Remove our overdue copy, or
-            # it would run again. A copy that is not due yet is a new job with the same id, and stays.
+            # Another machine did the last run, so this overdue copy must not run again. A copy that is not due yet is a
+            # new job with the same id, and stays.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -190,12 +134,10 @@ class SchedulerCandidate:
         self._request = request
         self._news.set()
 
-    # The following methods run in the background thread that takes part in the election.
-
     def _run(self) -> None:
         while not self._closing:
             if self._is_paused():
-                # While this scheduler is paused, stay out of the election, so that another scheduler runs the jobs.
+                # Another scheduler should run the jobs meanwhile.
                 self._wait()
                 self._waits_since = monotonic()
                 continue
@@ -208,8 +150,7 @@ class SchedulerCandidate:
                 self._busy_at = monotonic()
             except Misuse as wrong:
                 if threading.main_thread().is_alive():
-                    # Do not warn if the main thread has ended. In that case, the error only means that the program
-                    # closed its client on exit.
+                    # Otherwise the program has only closed its client on exit.
                     log.warning(
                         "this scheduler runs no more jobs, because it had to leave the leader election after "
                         "an error: %s",
@@ -245,8 +186,6 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # Jobs could not run while there was no leader. Allow them to be that much late, or APScheduler would skip them.
-        # We cannot tell how long there was no leader before this process started, so allow at least two lease TTLs.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -272,13 +211,8 @@ class SchedulerCandidate:
         self._finish_jobs(leadership, cell)
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
-        """Stop starting scheduled jobs, because this process is giving up the leadership.
-
-        Save each job's last run time in ``cell``, a record on the server. If another process asked to take over, also
-        wait for the running jobs.
-        """
-        # APScheduler holds `_jobstores_lock` while it starts due jobs and saves them. Take the lock, so that any such
-        # work is finished before this scheduler stops acting as the leader.
+        """Start no more jobs, and save the last runs. For a hand-over, also wait for the running jobs."""
+        # APScheduler holds this lock while it starts due jobs and saves them.
         with self._scheduler._jobstores_lock:
             self._leadership = None
         if leadership.is_leader and not self._is_stored:
@@ -294,28 +228,20 @@ class SchedulerCandidate:
         return sum(sum(executor._instances.values()) for executor in [*self._scheduler._executors.values()])
 
     def _stay_out(self) -> None:
-        """Wait before running for leader again, after this scheduler was asked to resign. The request to resign says
-        how long to wait, in its field ``stay_out_s``.
-        """
+        """Wait for as long as a request to hand over says, before the next campaign."""
         until = monotonic() + (0.0 if self._request is None else self._request.stay_out_s)
         while not self._closing and (left_s := until - monotonic()) > 0:
             self._wait(left_s)
 
     def _store_last_runs(self, cell: OpenCell) -> None:
-        """Save when each in-memory APScheduler job last ran, for use after a failover.
-
-        The times are written to ``cell``, a record on the server. If the server has trouble, log a warning and
-        leave the write for later.
-        """
-        # Set the flag before saving, not after. Meanwhile, another thread may run an APScheduler job and clear the flag
-        # to ask for another save. We must not overwrite that request.
+        """Save the last runs of the in-memory jobs. If the engine has trouble, warn and leave it for later."""
+        # This is set first, since another thread may run a job and clear it during the write.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
             if self._scheduler.state != base.STATE_STOPPED:
-                # A stopped APScheduler no longer lists its in-memory jobs. So update our set of job ids
-                # only if it has not stopped.
+                # A stopped scheduler no longer lists its in-memory jobs.
                 self._present = present
             record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:
@@ -324,8 +250,6 @@ class SchedulerCandidate:
         except (LeaseLost, StaleToken):
             raise
         except HoldfastError as trouble:
-            # A failed write is not fatal. This scheduler is still the leader, so it keeps running jobs
-            # and retries the write later.
             log.warning(
                 "could not store the last run times of the scheduler's in-memory jobs; trying again soon: %s", trouble
             )
@@ -339,12 +263,9 @@ class SchedulerCandidate:
             return [job for store in self._stores(private=True) for job in store.get_all_jobs()]
 
     def _find_new_jobs(self) -> None:
-        """Check the shared job stores for jobs that other processes have added.
-
-        If one of these jobs is due before the scheduler's next planned wake-up, wake the scheduler now.
-        """
+        """Wake the scheduler if a shared job store has a job that is due before its next check."""
         if not self._scheduler._jobstores_lock.acquire(blocking=False):
-            return  # The lock on the job stores is busy, so the scheduler is already checking them for due jobs.
+            return  # the scheduler is checking them itself
         began = monotonic()
         try:
             for store in self._stores(private=False):
@@ -353,16 +274,13 @@ class SchedulerCandidate:
                     self._delay_s = self._look_s
                     self._scheduler.wakeup()
         except Exception as trouble:
-            # No warning is needed here, because APScheduler logs one when it next uses the failing job store.
+            # APScheduler logs a warning when it next uses this job store.
             log.debug("could not check the shared job stores for jobs that other processes have added: %s", trouble)
         finally:
             self._scheduler._jobstores_lock.release()
         self._look_s = max(LOOK_S, (monotonic() - began) / MAX_POLL_FRACTION)
 
     def _wait(self, timeout_s: float | None = None) -> None:
-        """Sleep until another thread reports a change, or for at most ``timeout_s`` seconds. For example, APScheduler
-        may have run a job or been paused.
-        """
         self._news.wait(timeout_s)
         self._news.clear()
 

@@ -14,11 +14,9 @@ from .modules import is_private
 
 
 class JobStores(dict[str, Any]):
-    """A replacement for APScheduler's dict of job stores. It stops a scheduler from starting jobs once it
-    has lost the leader election.
+    """APScheduler's dict of job stores, whose due jobs start only while ``may_run()``.
 
-    A due job starts only if the callback ``may_run`` returns True. The callback ``is_processing`` tells whether the
-    calling thread is starting due jobs. If it is not, this object acts as a plain dict.
+    It acts as a plain dict unless ``is_processing()`` says that the calling thread is starting due jobs.
     """
 
     def __init__(self, stores: dict[str, Any], is_processing: Callable[[], bool], may_run: Callable[[], bool]) -> None:
@@ -33,9 +31,7 @@ class JobStores(dict[str, Any]):
 
 
 class _RecheckingStore:
-    """A wrapper for an APScheduler job store that rechecks each due job just before it starts, because the job may have
-    changed or this scheduler may no longer be the leader.
-    """
+    """A job store that checks each due job again just before it starts."""
 
     def __init__(self, store: Any, may_run: Callable[[], bool]) -> None:
         self._store = store
@@ -51,8 +47,7 @@ class _RecheckingStore:
 
     def _recheck(self, jobs: list[Any]) -> Iterator[Any]:
         for number, job in enumerate(jobs):
-            # Reload the job from a shared job store, so that APScheduler skips it if it has been paused or
-            # postponed in the meantime.
+            # Another process may have paused or postponed the job meanwhile.
             present = job if number == 0 or is_private(self._store) else self._store.lookup_job(job.id)
             if not self._may_run():
                 return

@@ -13,18 +13,11 @@ from datetime import datetime
 from typing import Any
 
 AllowedDelay = Callable[[Any, datetime], float]
-"""A function that returns how many seconds to add to a job's ``misfire_grace_time``. It gets the job and the
-time at which the run was due.
-"""
+"""Returns what to add to a job's ``misfire_grace_time``, for the run that was due at that time."""
 
 
 class TolerantExecutor:
-    """A wrapper around an APScheduler executor that lets a job start later than its ``misfire_grace_time`` allows, for
-    example after a change of leader.
-
-    It takes two callbacks. ``allowed_delay_s(job, run_time)`` returns how many extra seconds a run may be late.
-    ``on_submit(job, run_times)`` is called before the job starts, and can return False to prevent that.
-    """
+    """An executor that lets jobs start later by ``allowed_delay_s``. ``on_submit`` can prevent a start by False."""
 
     def __init__(
         self, executor: Any, allowed_delay_s: AllowedDelay, on_submit: Callable[[Any, list[datetime]], bool]
@@ -40,10 +33,8 @@ class TolerantExecutor:
 
 
 def _with_grace(job: Any, more_s: float) -> Any:
-    """Return a copy of an APScheduler job with its ``misfire_grace_time`` extended by ``more_s`` seconds.
-
-    The original must not be changed: APScheduler saves it to the job store after starting a run, which would
-    make the extension permanent.
+    """Return a copy with a longer ``misfire_grace_time``. The original is saved after the run, so it must not
+    change.
     """
     if job.misfire_grace_time is None:
         return job

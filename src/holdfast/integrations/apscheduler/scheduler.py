@@ -20,9 +20,7 @@ from .modules import base, events, is_private, jobstores
 from .triggers import is_same_trigger
 
 ASK_S = 5.0
-"""How many seconds to cache whether another scheduler is the elected leader. This saves requests when
-many jobs are added at once.
-"""
+"""How long it is remembered whether another scheduler leads. This saves requests when many jobs are added."""
 
 Run = tuple[str, str, datetime]
 """The job store, the job's id, and the time for which the run was scheduled."""
@@ -45,7 +43,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
     With a shared job store, everything works as with a single scheduler. Any process may add or change jobs.
 
     With APScheduler's default in-memory job store, all processes must add the same jobs, with the same ``id``. Their
-    last run times are saved on the server, so that the next leader continues from there.
+    last run times are saved on the engine, so that the next leader continues from there.
     """
 
     def __init__(self, client: Client, name: str, *config: Any, ttl_s: float | None = None, **options: Any) -> None:
@@ -56,8 +54,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         """The id of the thread that is currently submitting due jobs, or 0 if no thread is."""
         self._last_run: Run | None = None
         self._not_stored: Run | None = None
-        """The last job run that was started before the job store raised an error, or None. The store may still list
-        that run as due, so it is remembered to avoid starting it twice.
+        """The last run that was started before the job store failed. It may still be listed as due, and must not
+        repeat.
         """
         self._asked_at = -float("inf")
         self._another_leads = False
@@ -81,15 +79,11 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         return self._processing_thread == get_ident()
 
     def _may_run(self) -> bool:
-        # A scheduler that is shutting down starts no more jobs. It leaves the jobs that are due
-        # to the next elected leader.
         return self._candidate is not None and self._candidate.leads and self.state != base.STATE_STOPPED
 
     def _process_jobs(self) -> float | None:
-        """Start the due jobs if this scheduler has won the leader election. Return the seconds
-        until the next job is due.
-
-        None tells APScheduler to sleep until it is woken.
+        """Start the due jobs if this scheduler leads. Return the seconds until the next, or None to sleep
+        until woken.
         """
         candidate = self._candidate
         if candidate is None or not self._may_run():
@@ -100,8 +94,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             wait_s = super()._process_jobs()
             self._not_stored = None
         except Exception as trouble:
-            # An uncaught error would end APScheduler's thread, and this process would then stay the leader without
-            # running any jobs. So catch them all.
+            # An error would end APScheduler's thread, and this process would stay the leader without running any jobs.
             if isinstance(trouble, jobstores.JobLookupError) and self._not_stored is None:
                 log.info(
                     "APScheduler could not update a due job, because another process had just removed it; "

@@ -21,10 +21,8 @@ def is_same_trigger(new: Any, stored: Any) -> bool:
 
 
 def _has_default_start(trigger: Any) -> bool:
-    """Return whether ``trigger`` is an APScheduler interval trigger with the default start date, which is based
-    on the time of its creation.
+    """Return whether an interval trigger starts from the time of its creation.
 
-    APScheduler does not record this, so it is inferred: a default start date has microseconds, whereas a date that a
-    programmer gives is a whole second.
+    APScheduler does not record this. But a default start has microseconds, and a programmer's is a whole second.
     """
     return hasattr(trigger, "interval") and bool(trigger.start_date.microsecond)

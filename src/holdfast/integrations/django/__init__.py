@@ -42,10 +42,7 @@ if TYPE_CHECKING:
 
 
 def __getattr__(name: str) -> Any:
-    """Create the module attribute ``hf`` (the blocking client) or ``ahf`` (the asyncio client) on first access.
-
-    The clients are created lazily, because Django's settings may not be available yet when this module is imported.
-    """
+    """Create ``hf`` or ``ahf`` on first access, since Django's settings may not be available at import."""
     if name not in ("hf", "ahf"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     connect = holdfast.connect if name == "hf" else holdfast.aio.connect

@@ -31,21 +31,16 @@ FILL_WAIT_S = 3600.0
 _flights: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSingleFlight] = weakref.WeakKeyDictionary()
 
 _filling: ContextVar[frozenset[str]] = ContextVar("holdfast_filling", default=frozenset())
-"""The cache keys whose values the current asyncio task is computing. If the task requests one of these keys again, it
-must skip the key's lock, or it would deadlock.
+"""The keys that the current task is computing. If it asks for one again, it must skip the lock, or it would
+deadlock.
 """
 
 
 async def _run(function: Callable[..., Any], *args: Any, **options: Any) -> Any:
-    """Call a blocking function in the thread that Django uses for a request's synchronous
-    code, and return its result.
-    """
     return await _sync.sync_to_async(function, thread_sensitive=True)(*args, **options)
 
 
 def _in_thread(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-    """Return an async method that calls the cache's blocking method ``name`` in another thread."""
-
     async def call(self: Any, *args: Any, **options: Any) -> Any:
         return await _run(getattr(self, name), *args, **options)
 

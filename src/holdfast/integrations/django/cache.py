@@ -107,8 +107,6 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
             timeout = self.default_timeout
         return None if timeout is None else max(0, timeout)
 
-    # The following methods work on one cache key at a time.
-
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         data = self.store.get(self.make_and_validate_key(key, version=version))
         return default if data is None else pickle.loads(data)
@@ -165,10 +163,6 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     def _update(
         self, key: str, version: int | None, change: Callable[[bytes | None], bytes | None], ttl_s: Any
     ) -> bytes | None:
-        """Atomically replace the cached value of ``key`` with ``change(old_value)``, and return the new value.
-
-        ``version`` is Django's cache key version.
-        """
         return self.store.update(self.make_and_validate_key(key, version=version), change, ttl_s=ttl_s)
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT, version: int | None = None) -> Any:
@@ -209,7 +203,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     def clear(self) -> None:
         self.store.clear()
 
-    # The following methods are not part of Django's cache API. They match the extra methods of django-redis.
+    # django-redis has these methods too. Django's own cache API does not.
 
     def lock(
         self,
@@ -220,14 +214,14 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         blocking_timeout: float | None = None,
         **options: Unpack[LockOptions],
     ) -> Lock:
-        """Return a distributed lock for ``key``, on the server configured in the Django setting ``HOLDFAST``.
+        """Return a distributed lock for ``key``, on the engine configured in the Django setting ``HOLDFAST``.
 
         A lock that is acquired inside a database transaction stays held until that transaction ends. It is renewed
         automatically, for at most ``timeout`` seconds if that is given.
 
-        ``blocking_timeout`` is how long to wait for the lock. ``sleep`` has no effect, because waiters are
-        notified when the lock is free. ``version`` is Django's cache key version. Further keyword arguments are
-        those of `holdfast.Client.lock`.
+        ``blocking_timeout`` is how long to wait for the lock. ``sleep`` has no effect, because waiters are notified
+        when the lock is free. ``version`` is Django's cache key version. Further keyword arguments are those of
+        `holdfast.Client.lock`.
         """
         given: LockOptions = {"max_hold_s": timeout, "timeout_s": blocking_timeout, **options}
         return lock_until_commit(f"cache:{self.make_key(key, version=version)}", **given)
@@ -302,9 +296,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
 
 
 def _batches(keys: Iterable[str]) -> Iterator[list[str]]:
-    """Split ``keys`` into batches that are small enough for the store to handle each one within the
-    time limit of a single call.
-    """
+    """Split ``keys`` into batches that each fit the time limit of one call."""
     rest = iter(keys)
     while batch := list(itertools.islice(rest, MOST_AT_ONCE)):
         yield batch

@@ -17,7 +17,6 @@ _cache: Any = import_module("django.core.cache")
 
 
 def register() -> None:
-    """Register holdfast's system checks for lock and cache settings, which ``manage.py check --deploy`` runs."""
     _checks.register(check_locks, deploy=True)
     _checks.register(check_caches, _checks.Tags.caches, deploy=True)
 

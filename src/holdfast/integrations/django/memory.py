@@ -22,11 +22,7 @@ SHARED_MEMORY = Path("/dev/shm")
 
 
 def url_of(location: str) -> str:
-    """Return the engine URL for a Django cache ``location``.
-
-    ``memory://``, which is meant for tests, is implemented as a temporary SQLite file. Each process gets its own, even
-    after a fork. Other URLs are returned unchanged.
-    """
+    """Return a temporary SQLite file of this process for ``memory://``, and any other location unchanged."""
     if not location.startswith(SCHEME):
         return location
     return f"sqlite://{_folder(os.getpid())}/{quote(location.removeprefix(SCHEME), safe='') or 'cache'}.db"

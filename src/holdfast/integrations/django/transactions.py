@@ -74,19 +74,14 @@ class LockUntilCommit(Lock):
         return lease
 
     def _watch_transactions(self, block: Lock | None) -> None:
-        """Register ``on_commit`` callbacks with Django, to find out when the database transactions that enclose this
-        lock's ``with`` block end. Called when the block is entered.
-        """
+        """Register the ``on_commit`` callbacks that tell when the transactions around the ``with`` block end."""
         connections = _in_transaction() if block is not None else []
         hold = _Hold(self, len(connections))
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # The call below adds one more `on_commit` callback. Skip it inside Django's `TestCase`, which never
-            # commits. Tests there may also count the callbacks.
+            # Django's `TestCase` never commits, and its tests may count the callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
-                # Django runs `_Commit` before all other `on_commit` callbacks. Have it call `end`, so that the
-                # distributed lock is released before they run.
                 _Commit.of(connection).ends.add(end)
 
     @sure_exit
@@ -103,11 +98,7 @@ class LockUntilCommit(Lock):
         super().__exit__(kind, error, trace)
 
     def release_late(self) -> None:
-        """Release this lock now that the database transaction has ended. The release was put off when the
-        lock's ``with`` block exited.
-
-        Log a warning if the lock may have been lost in between.
-        """
+        """Release the lock after the transaction. Log a warning if it may have been lost since the end of its block."""
         try:
             super().__exit__(None, None, None)
         except HoldfastError as error:
@@ -146,9 +137,7 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Record the end of a Django transaction that keeps a lock held. Release the lock once all such transactions
-        have ended and its ``with`` block has exited.
-        """
+        """Count the end of a transaction. Release the lock after the last one, if its ``with`` block has ended."""
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
             self.lock.release_late()
@@ -184,14 +173,11 @@ class _Commit:
 
     @classmethod
     def of(cls, connection: Any) -> _Commit:
-        """Return the ``on_commit`` callback that releases the locks of the current transaction on ``connection``.
-        Create and register it if there is none yet.
-        """
+        """Return the callback of the current transaction, and register it if it is new."""
         first = connection.run_on_commit[0][1]
         if not isinstance(first, cls):
             first = cls()
-            # Django stores each on_commit callback with a set of savepoint ids, and discards it if one of those
-            # savepoints is rolled back. Pass an empty set, so that this callback is kept.
+            # The empty set of savepoints keeps Django from discarding the callback when one is rolled back.
             connection.run_on_commit.insert(0, (set(), first, False))
         return first
 
@@ -201,11 +187,7 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the `_Hold` object that keeps ``lock`` held until the current Django transaction ends, or None.
-
-    Each ``with lock:`` block in a transaction has its own `_Hold`. This function picks the innermost
-    block that is still running.
-    """
+    """Return the hold of the innermost running ``with`` block of ``lock`` in a transaction, or None."""
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):
             hold = function.hold if isinstance(function, _TransactionEnd) else None

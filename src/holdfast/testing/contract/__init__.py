@@ -28,11 +28,7 @@ from .turnstiles import *  # noqa: E402, F403
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def seats(request: pytest.FixtureRequest, store: DocumentStore) -> Iterator[Callable[..., Seat]]:
-    """Provide a pytest fixture that creates clients for the document store under test, and closes them after the test.
-
-    The fixture is a function that returns a new client (`Seat`) on each call. Its optional argument
-    is the client's namespace.
-    """
+    """Provide a function that returns a new `Seat`, with an optional namespace. All are closed after the test."""
     loop = Loop() if request.param == "asyncio" else None
     made: list[Seat] = []
 
@@ -49,7 +45,4 @@ def seats(request: pytest.FixtureRequest, store: DocumentStore) -> Iterator[Call
 
 @pytest.fixture
 def seat(seats: Callable[..., Seat]) -> Seat:
-    """Provide one client of the document store being tested, as a pytest fixture. Tests that need several clients use
-    the factory fixture ``seats``.
-    """
     return seats()

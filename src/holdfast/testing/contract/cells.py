@@ -1,7 +1,4 @@
-"""Conformance tests that every lock engine must pass for cells.
-
-A cell is a stored value that only a lock's holder may write. Fencing tokens keep former holders from overwriting it.
-"""
+"""The contract of cells."""
 
 from __future__ import annotations
 
@@ -46,8 +43,6 @@ def test_a_new_cell_is_empty_and_keeps_what_is_put(seat: Seat) -> None:
 
 def test_an_older_token_is_refused_from_the_opening_on(seat: Seat) -> None:
     old = seat.open("c", fence(5))
-    # A new lock holder, with fencing token 6, opens the stored value "c" but does not write yet. That
-    # alone must lock out token 5.
     new = seat.open("c", fence(6))
     late = seat.put("c", fence(5), old.version, "1", b"late")
     assert (late.accepted, late.token) == (False, 6)
@@ -75,8 +70,6 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    # Repeat the earlier `open` call, as if the network had delivered a duplicate late. The server must reject it,
-    # because a newer `open` call has been made since.
     assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 
@@ -140,7 +133,6 @@ def test_a_resent_put_answers_as_before_and_lands_once(seat: Seat) -> None:
     again = seat.put("c", fence(5), opened.version, "op", b"1", changes)
     assert (again.accepted, again.version, again.applied) == (True, put.version, (True,))
     after = seat.put("c", fence(5), put.version, "next", b"2")
-    # Resending the first write is refused now, because a newer write has followed it.
     assert not seat.put("c", fence(5), opened.version, "op", b"1", changes).accepted
     assert seat.read("c").value == b"2"
     assert seat.read("c").version == after.version
@@ -192,8 +184,7 @@ def test_entries_are_read_with_the_value_or_without(seat: Seat) -> None:
 
 @pytest.mark.parametrize("begins_with_value", [False, True])
 def test_no_entry_is_mistaken_for_the_value(seat: Seat, begins_with_value: bool) -> None:
-    # A stored value can have extra key-value entries attached. Try keys that could collide with the
-    # server's internal field names.
+    # These keys could collide with an engine's own field names.
     keys = [*string.ascii_lowercase, "value", "version", "fence", "token"]
     version = seat.open("c", fence(5)).version
     if begins_with_value:

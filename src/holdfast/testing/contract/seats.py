@@ -1,8 +1,4 @@
-"""`Seat`, the test client that the conformance tests use to talk to a lock engine or a document store.
-
-Each `Seat` plays one client process. It has a short method for each engine request, such as ``enter`` and ``leave``
-for a lock's queue. This module also has helpers for waiting and for running asyncio connections.
-"""
+"""`Seat`, which plays one client process in the contract tests, and helpers for waiting and for asyncio."""
 
 from __future__ import annotations
 
@@ -33,14 +29,10 @@ from ...model import (
 T = TypeVar("T")
 
 CALL_S = 30.0
-"""The timeout in seconds for each request that a test sends to the lock engine. It is generous, because the server may
-be starved of CPU on a busy machine.
-"""
+"""The timeout of each request. It is generous, because the server may be starved on a busy machine."""
 
 LEARNS_LATE = ("zookeeper", "etcd")
-"""The engines that may be late in telling a lock's new holder that other clients are waiting. The holder may not find
-out until it first renews its lease.
-"""
+"""The engines on which a new holder may learn that it is wanted only at its first renewal."""
 
 
 def eventually(condition: Callable[[], object], timeout_s: float = 60.0, what: str = "") -> None:
@@ -63,30 +55,23 @@ class Loop:
         self.thread.start()
 
     async def link(self, engine: Engine) -> Any:
-        """Return a new asyncio connection object for a lock engine.
-
-        This method is a coroutine so that the object is created inside the event loop.
-        """
+        """Return a link that was created inside the event loop."""
         return engine.async_link()
 
     def run(self, task: Coroutine[Any, Any, T]) -> T:
-        """Run the coroutine ``task`` on this object's event loop, which runs in another thread. Wait for
-        it, and return its result.
-        """
+        """Run a coroutine on the loop, and return its result."""
         return asyncio.run_coroutine_threadsafe(task, self.loop).result(2 * CALL_S)
 
     def close(self) -> None:
-        """Stop and close the event loop, and wait for the thread that runs it to end."""
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
         self.loop.close()
 
 
 class Seat:
-    """A client with which conformance tests send requests to a lock server, ``engine``. It records the
-    notifications that it receives.
+    """A client with a short method for each request to ``engine``. It records the signals that it receives.
 
-    With ``loop``, it uses asyncio connections that run on that event loop. Otherwise it uses blocking connections.
+    With ``loop``, it uses an asyncio link on that event loop, and otherwise a blocking one.
     """
 
     def __init__(self, engine: Engine, loop: Loop | None = None) -> None:
@@ -119,8 +104,6 @@ class Seat:
 
     def close(self) -> None:
         self._do(self.link.close())
-
-    # The following methods wrap the engine's operations in a short form that is convenient in tests.
 
     def claim(self, id: str, weight: int = 1, ttl_s: float = 30.0, owner: str = "me", payload: bytes = b"") -> Claim:
         return Claim(id, weight, ttl_s, self.link.inbox, owner, payload)
@@ -155,9 +138,7 @@ class Seat:
         return self.call(self.engine.list(prefix))
 
     def pages(self, prefix: str = "") -> Iterator[Page]:
-        """List what the engine stores under names that start with ``prefix``, such as locks and groups. Yield
-        the list one page at a time.
-        """
+        """Yield the pages of the listing under ``prefix``."""
         page = self.call(self.engine.page(prefix))
         yield page
         while page.next:
@@ -185,15 +166,10 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the request ``id`` is granted the lock ``turnstile``. Return whether the server told this client
-        that others are waiting for the lock.
-
-        Most servers send a notification. ZooKeeper and etcd say so in the reply to a lease renewal.
-        """
+        """Wait until the claim ``id`` is admitted. Return whether the engine told this client that others wait."""
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:
             return self.renew(turnstile, id).wanted
-        # Check the order of the notifications: "others are waiting" (WANTED) must come before "lock granted"
-        # (ADMITTED). Otherwise the new holder would at first believe that nobody is waiting.
+        # WANTED must come before ADMITTED, or the new holder would at first believe that nobody waits.
         told = [signal.kind for signal in self.signals if signal.key == id]
         return WANTED in told[: told.index(ADMITTED)]

@@ -1,8 +1,4 @@
-"""Conformance tests for the notifications that every lock engine must send.
-
-A waiting client must be told when it gets the lock (ADMITTED). A holder must be told when others are
-waiting for its lock (WANTED).
-"""
+"""The contract of signals."""
 
 from __future__ import annotations
 
@@ -45,7 +41,7 @@ def test_a_holder_that_was_renewed_is_told_at_once_of_who_comes_later(seats: Cal
     for nowait in (True, False):
         holder.enter(MUTEX, f"a{nowait}")
         holder.renew(MUTEX, f"a{nowait}")
-        other.leave(MUTEX, "stranger")  # Releasing a lock request that does not exist must not notify the holder.
+        other.leave(MUTEX, "stranger")  # This must not signal the holder.
         for _ in range(2):
             assert [claim.id for claim in holder.look(MUTEX).claims] == [f"a{nowait}"]
         assert Signal(WANTED, f"a{nowait}") not in holder.signals
@@ -101,8 +97,7 @@ def test_who_takes_over_from_the_dead_while_others_wait_is_wanted_too(seats: Cal
         last.enter(place, "c")
         if last.admitted(place) == ["a"]:
             break
-        # The test needs two clients to queue behind the first holder before its 1-second lease expires. This machine
-        # was too slow for that, so try again with a new lock.
+        # The first lease expired before both had queued, because this machine is slow.
         number += 1
         place = Turnstile("lock", f"left {number}", 1)
     eventually(lambda: last.state(place, "c") is State.WAITING and last.admitted(place) == [f"b{number}"])
@@ -168,8 +163,7 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
     holders.leave(THREE, "b")
     waiters.hears(ADMITTED, "c")
     holders.leave(MUTEX, "e")
-    # To prove that a notification was not sent, this test first waits for an unrelated, later notification. They arrive
-    # in order, so nothing earlier can still be on its way.
+    # Signals arrive in order, so after this later one no earlier one can be on its way.
     waiters.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "d") not in waiters.signals
     holders.leave(THREE, "a")
@@ -179,12 +173,7 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
 @pytest.mark.queue
 @pytest.mark.parametrize("leaves", [True, False], ids=["holder leaves", "holder is evicted"])
 def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Seat], leaves: bool) -> None:
-    """Check that a client that was evicted from a lock's queue is never told that it has the lock. The lock goes to the
-    next client, so such a notification would create two holders.
-
-    ``seats`` creates the test's clients. If ``leaves`` is true, the lock's holder releases it. Otherwise
-    the holder is evicted too.
-    """
+    """Such a signal would make two holders."""
     operator, holder, evicted, successor = seats(), seats(), seats(), seats()
     for one in (holder, evicted, successor):
         one.listen()
@@ -202,18 +191,14 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
         evict(operator, "a")
     successor.hears(ADMITTED, "c")
     operator.leave(THREE, "e")
-    # To prove that a notification was not sent, this test first waits for an unrelated, later notification. They arrive
-    # in order, so nothing earlier can still be on its way.
+    # Signals arrive in order, so after this later one no earlier one can be on its way.
     evicted.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "b") not in evicted.signals
     assert evicted.state(MUTEX, "b") is State.GONE
 
 
 def evict(operator: Seat, id: str) -> None:
-    """Remove the lock request ``id`` from a test lock's queue by force, using the client ``operator``.
-
-    Also leave a tombstone, so that a delayed duplicate of the request cannot rejoin the queue.
-    """
+    """Remove the claim ``id`` by force, and leave a tombstone."""
     assert operator.leave(MUTEX, id)
     assert not operator.leave(MUTEX, id, tombstone=True)
 

@@ -1,7 +1,4 @@
-"""Conformance tests that every lock engine must pass for the queues behind locks, semaphores and groups.
-
-The code calls such a queue a *turnstile*. The tests check how clients join it, get their turn, and leave.
-"""
+"""The contract of turnstiles."""
 
 from __future__ import annotations
 
@@ -19,10 +16,6 @@ THREE = Turnstile("semaphore", "s", 3)
 TWO, FOUR = Turnstile("semaphore", "sized", 2), Turnstile("semaphore", "sized", 4)
 RW = Turnstile("rwlock", "rw", UNBOUNDED)
 GROUP = Turnstile("group", "g", UNBOUNDED, announces=True)
-
-
-# The following tests check that locks and semaphores are granted in order of arrival. They also check that a semaphore
-# never gives out more permits than it has.
 
 
 @pytest.mark.queue
@@ -97,9 +90,6 @@ def test_another_capacity_is_misuse_while_somebody_is_there(seat: Seat) -> None:
     assert seat.enter(four, "b").state is State.ADMITTED
 
 
-# The following tests cover a semaphore whose size changes while it is in use.
-
-
 @pytest.mark.queue
 def test_a_semaphore_grows_for_claims_that_come_with_a_larger_size(seat: Seat) -> None:
     assert [seat.enter(TWO, id).state for id in "ab"] == [State.ADMITTED] * 2
@@ -125,8 +115,7 @@ def test_a_semaphore_shrinks_as_claims_leave(seat: Seat) -> None:
 def test_a_larger_size_lets_nobody_pass_a_waiting_claim_with_a_smaller_one(seat: Seat) -> None:
     for id in "abc":
         seat.enter(TWO, id)
-    # Clients may disagree about a semaphore's capacity. Here "d" uses the same semaphore with capacity 4 (`FOUR`),
-    # which would leave room for it. It still must not overtake "c", which is waiting with capacity 2.
+    # The capacity 4 would leave room for "d", but it must not overtake "c".
     assert seat.enter(FOUR, "d", nowait=True).state is State.BUSY
     assert seat.enter(FOUR, "e").state is State.WAITING
     assert (seat.admitted(TWO), seat.waiting(TWO)) == (list("ab"), list("ce"))
@@ -156,17 +145,12 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    # A real client that waits for a lock renews its request, in case it has missed the notification that the lock was
-    # granted. Make this test client do the same.
+    # A real waiter renews too, in case it has missed a signal.
     larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")
     if leaves != "c":
         smaller.hears(ADMITTED, "c")
-
-
-# The following tests check that repeated requests are harmless, and that a delayed request cannot
-# bring back a released lock.
 
 
 @pytest.mark.queue
@@ -188,7 +172,7 @@ def test_a_leave_that_buries_answers_the_same_again(seat: Seat) -> None:
 
 
 def test_an_enter_that_arrives_after_its_leave_leaves_no_orphan(seat: Seat) -> None:
-    assert not seat.leave(MUTEX, "late")  # The client cancels its request before the engine has received it.
+    assert not seat.leave(MUTEX, "late")  # the leave overtakes its enter
     assert seat.enter(MUTEX, "late").state is State.TOMBSTONED
     seat.enter(MUTEX, "a")
     seat.leave(MUTEX, "a", tombstone=True)
@@ -226,9 +210,6 @@ def test_any_number_of_weightless_claims_fits_beside_the_others(seat: Seat) -> N
         assert seat.enter(THREE, seat.claim(f"n{number}", 0)).state is State.ADMITTED
     assert seat.enter(THREE, seat.claim("heavy", 3)).state is State.ADMITTED
     assert seat.enter(THREE, seat.claim("late", 1)).state is State.WAITING
-
-
-# The following tests cover the expiry and renewal of leases.
 
 
 @pytest.mark.own_ttl
@@ -308,9 +289,6 @@ def test_others_are_told_to_look_when_the_one_just_ahead_would_be_gone(seat: Sea
     assert 0 < seat.renew(MUTEX, seat.claim("c", ttl_s=200.0)).check_in_s < 60.0
 
 
-# The following tests check the operations that inspect queues without changing them.
-
-
 @pytest.mark.queue
 def test_a_look_shows_who_and_since_when(seat: Seat) -> None:
     began = monotonic()
@@ -322,8 +300,7 @@ def test_a_look_shows_who_and_since_when(seat: Seat) -> None:
     assert (a.id, a.token, a.weight, a.admitted, a.owner, a.payload) == (
         "a", entered.token, 2, True, "host:1", b"\x00pay",
     )  # fmt: skip
-    # The engine reports how long ago `a` was requested. Allow 5 seconds of slack, because some engines use whole
-    # seconds or their own clock.
+    # Some engines use whole seconds or their own clock.
     assert 0 <= a.age_s < monotonic() - began + 5
     assert 0 < a.remaining_s <= 39.0
     assert (b.id, b.admitted) == ("b", False)
@@ -350,9 +327,7 @@ PAGES = {
     "postgres": "postgres.engine.PAGE",
     "quorum": "quorum.listing.PAGE",
 }
-"""For each engine, the constant that sets its page size for listing locks. A test patches the constant to force small
-pages. The document-store engines share one constant, and are not listed here.
-"""
+"""The constant that sets each engine's page size. The document engines share one, and are not listed."""
 
 
 @pytest.mark.parametrize("size", [None, 2])
