@@ -59,8 +59,7 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # Before acquiring either lock, raise an error if the caller would deadlock on a lock that it already holds. We
-        # need only the error from this call, not its result.
+        # This raises if the caller would wait for itself.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = await self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
@@ -80,11 +79,6 @@ class Both:
     async def _acquire_pair(
         self, new: Callable[[float | None], Awaitable[Lease | None]], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire another library's lock and then a holdfast lock, in order to hold both. Return the holdfast
-        lease, or None on a timeout.
-
-        The callback ``new`` acquires the holdfast lock. Its argument is the number of seconds left of ``timeout_s``.
-        """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=True)
         lease: Lease | None = await both.acquire(session, spec, old, new, timeout_s, block)
@@ -109,8 +103,8 @@ class Both:
             return lease
         except BaseException:
             if both.last(session, spec) is not before:
-                # An exception such as KeyboardInterrupt arrived just after the acquisition succeeded. Python does not
-                # call `__aexit__` when `__aenter__` raises, so call it here to undo the acquisition.
+                # An interrupt came just after the acquisition. Python does not call `__aexit__` when `__aenter__`
+                # raises.
                 await self.__aexit__(None, None, None)
             raise
 

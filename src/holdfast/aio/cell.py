@@ -1,4 +1,4 @@
-"""Cells of the asyncio API: stored values that only the current holder of a lease can write."""
+"""Cells of the asyncio API."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .tasks import new_lock
 
 
 class Cell:
-    """A stored value that only the current holder of a lease can write. Made by `Client.cell`.
+    """A value on the engine that only the current holder of a lease can write. Made by `Client.cell`.
 
     A cell has one value in bytes, a version that rises with each write, and any number of small entries, each with a
     key and a value in bytes.
@@ -28,13 +28,13 @@ class Cell:
         self._client, self._name = client, name
 
     async def open(self, lease: Lease) -> OpenCell:
-        """Read this stored value, and get write access to it. Earlier holders of the lock that protects
-        it can then no longer write.
+        """Read this cell, and get write access to it. Earlier holders of the lock that protects it can then no longer
+        write.
 
         ``lease`` is your lease on that lock, which must be exclusive.
 
         Raises `StaleToken` if a later holder already has write access, and `LeaseLost` if ``lease`` was lost. Raises
-        `Misuse` if a different lock protects the value.
+        `Misuse` if a different lock protects the cell.
         """
         session = self._client.session
         return OpenCell(session, await cells.open_cell(session, self._name, leases.claim_state_of(session, lease)))
@@ -42,30 +42,30 @@ class Cell:
     async def read(
         self, keys: Sequence[str] | None = None, *, with_value: bool = True, timeout_s: float | None = None
     ) -> CellSnapshot:
-        """Read this record from the server: its main value, its version and its key-value entries. Anyone may read at
-        any time, without disturbing writers.
+        """Read this cell: its main value, its version and its key-value entries. Anyone may read at any time, without
+        disturbing writers.
 
         ``keys`` selects the entries to read; the default is all. Pass ``with_value=False`` to skip the main value,
         which is much faster if that is large.
 
-        Raises `Unavailable` if the server does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         session = self._client.session
         return await cells.read(session, self._name, keys, with_value, deadline(session.runtime, timeout_s))
 
     async def drop(self) -> bool:
-        """Delete this record and all its data from the server. Return whether it existed.
+        """Delete this cell with all its entries. Return whether it existed.
 
-        Call this only when nobody writes to the record any more. Unlike a write, it does not check that you hold the
-        record's lock. It also erases the stored fencing token, so a former lock holder could write to the record again.
+        Call this only when nobody writes to the cell any more. Unlike a write, it does not check that you hold the
+        cell's lock. It also erases the fence, so a former holder could write to the cell again.
         """
         session = self._client.session
         return await session.call(session.engine.drop(self._name))
 
 
 class OpenCell(StaysInProcess):
-    """A handle through which the holder of a lock writes a stored value (a cell). `Cell.open` returns it.
+    """A handle through which the holder of a lock writes a cell. `Cell.open` returns it.
 
     As soon as a later holder of the lock calls `Cell.open`, all methods of this handle raise `StaleToken`.
     """
@@ -77,7 +77,7 @@ class OpenCell(StaysInProcess):
 
     @property
     def value(self) -> bytes | None:
-        """The stored value as this client last read or wrote it, or None if no value has ever been written."""
+        """The cell's value as this client last read or wrote it, or None if no value has ever been written."""
         return self._opening.value
 
     @property
@@ -89,23 +89,23 @@ class OpenCell(StaysInProcess):
 
     @property
     def token(self) -> int:
-        """The writer's fencing token, taken from its lease on the lock. It is sent with every write, so that the server
+        """The writer's fencing token, taken from its lease on the lock. It is sent with every write, so that the engine
         can refuse former holders.
         """
         return self._opening.fence.token
 
     async def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
-        """Write to this stored record in one atomic step. A record holds a byte string and a dict.
+        """Write to this cell in one atomic step.
 
-        ``value``, if given, replaces the byte string. Each item of ``changes`` sets or deletes one key of the dict.
+        ``value``, if given, replaces the cell's value. Each item of ``changes`` sets or deletes one entry.
 
-        Return one bool per change. It is False if the key to delete was missing, or if a key with
-        ``create=True`` already existed.
+        Return one bool per change. It is False if the key to delete was missing, or if a key with ``create=True``
+        already existed.
 
         Raises:
 
         - `StaleToken` if another writer has taken over, with a newer fencing token.
-        - `Unavailable` if the server could not be reached. Nothing was written.
+        - `Unavailable` if the engine could not be reached. Nothing was written.
         - `OutcomeUnknown` if no reply came within the client's timeout, ``patience_s``. The write may have happened, or
           may happen later. It cannot overwrite your next `put`.
         """
@@ -114,14 +114,13 @@ class OpenCell(StaysInProcess):
             return await cells.put(self._session, self._opening, value, changes)
 
     async def set(self, key: str, value: bytes, create: bool = False) -> bool:
-        """Set ``key`` to ``value`` in the dict that this cell stores on the server. Return
-        whether the value was written.
+        """Set the entry ``key`` to ``value``. Return whether the value was written.
 
-        An existing key is overwritten, unless you pass ``create=True``. In that case it keeps its
-        value, and the result is False.
+        An existing key is overwritten, unless you pass ``create=True``. In that case it keeps its value, and the result
+        is False.
 
-        Like `put`, raises `StaleToken` if another writer has taken over, and `Unavailable` or `OutcomeUnknown` if
-        the server does not answer.
+        Like `put`, raises `StaleToken` if another writer has taken over, and `Unavailable` or `OutcomeUnknown` if the
+        engine does not answer.
         """
         return (await self.put(changes=[cells.entry(key, value, create)]))[0]
 
@@ -130,14 +129,14 @@ class OpenCell(StaysInProcess):
         return (await self.put(changes=[Change(key, None)]))[0]
 
     async def __getitem__(self, key: str) -> bytes:
-        """Fetch the bytes stored under ``key`` from the server. Raises KeyError if there are none.
+        """Fetch the entry ``key``. Raises KeyError if there is none.
 
         Each lookup, such as ``data = await cell[key]``, is a network request.
         """
         return (await self.entries([key]))[key]
 
     async def entries(self, keys: Sequence[str] | None = None) -> Mapping[str, bytes]:
-        """Fetch this record's key-value entries from the server.
+        """Fetch this cell's entries from the engine.
 
         ``keys`` selects the entries to read; the default is all. Keys that do not exist are left out.
         """

@@ -35,11 +35,10 @@ if TYPE_CHECKING:
 
 
 class Client(AsyncClientBase):
-    """An asyncio or trio client for one lock engine, such as Redis. `holdfast.aio.connect` returns one.
+    """An asyncio or trio client for one engine, such as Redis. `holdfast.aio.connect` returns one.
 
-    Its methods create locks, semaphores, cells (values that only a lock's holder may write), groups, elections
-    and partitions. Creating these sends no request. The client connects on first use, so you can create it at
-    import time, or before a fork.
+    Its methods create locks, semaphores, cells, groups, elections and partitions. Creating these sends no request. The
+    client connects on first use, so you can create it at import time, or before a fork.
 
     Each process, event loop and trio run opens its own connections and has its own leases. For example, a forked child
     holds none of its parent's leases.
@@ -103,8 +102,8 @@ class Client(AsyncClientBase):
         return RateLimit(self, rate_limit.rules(self.capabilities, name, calls, per_s))
 
     def cell(self, name: str) -> Cell:
-        """Return the cell called ``name``. A cell is a value on the server that only the current
-        holder of a lock can write.
+        """Return the cell called ``name``. A cell is a value on the engine that only the current holder of a lock can
+        write.
         """
         return Cell(self, cells.check_cell(self.capabilities, name))
 
@@ -153,10 +152,10 @@ class Client(AsyncClientBase):
         return leases.hand_out(lease)
 
     async def ping(self, timeout_s: float | None = None) -> None:
-        """Check that the lock server is reachable, by sending it one request.
+        """Check that the engine is reachable, by sending it one request.
 
-        Raises `Unavailable` if no reply comes within ``timeout_s`` seconds. The default is the client's
-        request timeout, ``patience_s``.
+        Raises `Unavailable` if no reply comes within ``timeout_s`` seconds. The default is the client's request
+        timeout, ``patience_s``.
         """
         session = self.session
         await session.call(session.engine.ping(), deadline(session.runtime, timeout_s))
@@ -189,12 +188,12 @@ def connect(
     renewer: RenewerKind = "here",
     hang_s: float = HANG_S,
 ) -> Client:
-    """Return a client for an engine (the service that stores the locks). The client connects when it is first used.
+    """Return a client for an engine. The client connects when it is first used.
 
     - ``target``: the engine, as a URL such as ``redis://localhost`` or a client object of redis-py, kazoo or psycopg.
       The default is the environment variable HOLDFAST_URL, or else an SQLite file that this machine's processes share.
       ``file:PATH`` and ``env:NAME`` read the URL from a file or an environment variable.
-    - ``namespace``: only clients with the same namespace share locks, stored values (cells) and everything else.
+    - ``namespace``: only clients with the same namespace share locks, cells and everything else.
     - ``scope``: how widely locks must be shared: within one ``process``, one ``machine``, or a ``fleet`` of machines.
       `Unsupported` is raised if the engine cannot share them that widely.
     - ``patience_s``: for how many seconds a call tries to reach the engine before it raises `Unavailable`.

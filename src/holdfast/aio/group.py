@@ -54,7 +54,7 @@ class Group:
 
         If changes come quickly, intermediate lists may be skipped, but the latest list is always yielded. The iterator
         ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It keeps waiting while the
-        server is unreachable, and raises `Unavailable` if the timeout expires during that time.
+        engine is unreachable, and raises `Unavailable` if the timeout expires during that time.
         """
         session = self._client.session
         return follow(session, groups.watch(session, self._turnstile), timeout_s)

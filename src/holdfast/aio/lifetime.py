@@ -1,6 +1,4 @@
-"""Opens and closes the connections of an asyncio client. It also stops a forked child process from using its
-parent's connections and leases.
-"""
+"""Opens and closes the sessions of an asyncio client, one for each event loop, also across forks."""
 
 from __future__ import annotations
 
@@ -33,9 +31,7 @@ if TYPE_CHECKING:
 
 
 class AsyncClientBase(OneInProcess):
-    """A base class that opens and closes the connections of an asyncio client. Each asyncio or Trio event loop
-    gets separate connections.
-    """
+    """The base of the asyncio `Client`."""
 
     def __init__(
         self,
@@ -52,7 +48,7 @@ class AsyncClientBase(OneInProcess):
         self._hooks = tuple(hooks)
         self._owner = check_name(owner, "client's owner") if owner else None
         self._helper = helper
-        # This function creates an equivalent client when this one is pickled and sent to another process.
+        # This makes an equivalent client in a process that unpickles this one.
         self._again = again
         self._live: dict[Any, Session] = {}
         self._closed = False
@@ -77,7 +73,7 @@ class AsyncClientBase(OneInProcess):
     def _open(self, loop: Any) -> Session:
         if self._closed:
             raise Misuse("this client was closed: call connect() to create a new one")
-        # Iterate over a copy, because threads with other event loops may add sessions at the same time.
+        # Threads with other event loops may add sessions meanwhile.
         for other, session in list(self._live.items()):
             if runtime_of(session).is_over() and self._live.pop(other, None) is not None:
                 stranded.watch(session)
@@ -129,9 +125,7 @@ class AsyncClientBase(OneInProcess):
 
 
 def _running_loop() -> Any:
-    """Return an object that identifies the running event loop: asyncio's loop itself or, under trio,
-    the current ``TrioToken``.
-    """
+    """Return the running asyncio loop, or under trio the current ``TrioToken``."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

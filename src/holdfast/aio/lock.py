@@ -60,11 +60,7 @@ class Lock:
         return await self._acquire(self._client.session, timeout_s)
 
     async def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
-        """Wait for the lock, and return its lease.
-
-        ``block`` is the object on which an ``async with`` statement was entered, if any. The lease is recorded with
-        that object, so that its ``__aexit__`` releases the right lease.
-        """
+        """Wait for the lock. ``block`` is the object of the ``async with`` statement, whose end releases the lease."""
         spec, held = self._spec, session.held_leases
         may_hold = held.any_held()
         lease: Lease | None = held.callers_lease(spec.key) if may_hold and spec.reentrant else None
@@ -150,8 +146,8 @@ class Lock:
             return lease
         except BaseException:
             if held.depth(key) > depth:
-                # An exception such as KeyboardInterrupt arrived just after the lock was acquired. Python does not call
-                # `__aexit__` when `__aenter__` raises, so call it here to release the lock.
+                # An interrupt came just after the acquisition. Python does not call `__aexit__` when `__aenter__`
+                # raises.
                 await self.__aexit__(None, None, None)
             raise
 

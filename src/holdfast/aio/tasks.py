@@ -1,8 +1,4 @@
-"""Helpers that only the asyncio API needs. They give access to the event loop, create in-process locks, and cancel an
-``async with`` block when its lease is lost.
-
-The module `sync.threads` defines helpers with the same names for the blocking API.
-"""
+"""What only the asyncio API needs. `sync.threads` has helpers with the same names for the blocking API."""
 
 from __future__ import annotations
 
@@ -21,27 +17,17 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class BlockCanceller(Protocol):
-    """An object that interrupts an ``async with lock:`` block when the lock is lost.
-
-    Create it in the task that runs the block. `fire` cancels that task. Call `disarm` when the block ends; after
-    that, `fire` does nothing.
-    """
+    """Cancels an ``async with`` block when its lease is lost. It is created in the task that runs the block."""
 
     def fire(self) -> None: ...
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Stop this object from cancelling its task, because the task has left the ``async with`` block of its lock.
-
-        ``error`` is the exception that ended the block, or None. Return True if it is a
-        cancellation that this object caused.
-        """
+        """End the block, which raised ``error`` or None. Return whether that is a cancellation by `fire`."""
         ...
 
 
 class TaskRuntime(Runtime, Protocol):
-    """The services that holdfast needs from one asyncio event loop or one ``trio.run``: a clock, requests to the lock
-    server, and background tasks.
-    """
+    """The runtime of one asyncio event loop or one ``trio.run``."""
 
     @property
     def block_canceller(self) -> Callable[[], BlockCanceller]: ...
@@ -54,7 +40,7 @@ class TaskRuntime(Runtime, Protocol):
         ...
 
     async def close(self) -> None:
-        """Close the connections to the engine (the service that stores the locks), and cancel all background tasks."""
+        """Close the link, and cancel all background tasks."""
         ...
 
 
@@ -71,8 +57,7 @@ def check_function(function: F) -> F:
     """Return ``function``. Raises `Misuse` unless it is an async function, or a decorator's wrapper of one."""
     inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
     is_async = inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)
-    # Do not reject a non-async function that comes from Django's `method_decorator`. Django first applies each
-    # decorator to such a dummy function, which is never called.
+    # Django's `method_decorator` first applies each decorator to a plain dummy function, which is never called.
     if not is_async and getattr(function, "__module__", "") != "django.utils.decorators":
         raise Misuse(
             f"{function!r} is not an async function: decorate it with a blocking lock from holdfast.connect() instead"
@@ -86,15 +71,11 @@ def sure_exit(method: F) -> F:
 
 
 class AsyncLeaseBase(LeaseBase):
-    """The base class of async leases.
-
-    It implements the option ``cancel_on_lost``: losing the lease inside an ``async with`` block cancels
-    the task that runs the block.
-    """
+    """The base of asynchronous leases, which implements ``cancel_on_lost``."""
 
     __slots__ = ("_canceller",)
 
-    _canceller: BlockCanceller | None  # This attribute does not exist until `_cancel_task_on_lost` is first called.
+    _canceller: BlockCanceller | None  # unset until `_cancel_task_on_lost` is first called
 
     def _cancel_task_on_lost(self) -> None:
         """Cancel the running task if the lease is lost during its ``async with`` block."""

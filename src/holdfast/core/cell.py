@@ -1,7 +1,7 @@
-"""Functions that read and write cells. A cell is a value on the server that only the holder of a lock may write.
+"""Reads and writes cells.
 
-A writer first opens the cell, which records the writer's fencing token there and shuts out all earlier writers. Each
-write must then carry that token and the cell's current version.
+A writer first opens the cell, which raises its fence and shuts out all earlier writers. Each write must then carry that
+fence and the cell's current version.
 """
 
 from __future__ import annotations
@@ -16,10 +16,7 @@ from .session import Session, lost_message
 
 
 class CellOpening:
-    """A client's handle for writing to a value on the server that only a lock's current holder may change.
-
-    `open_cell` returns the handle. It carries the holder's fencing token, and the last known value and version.
-    """
+    """One opening of a cell: its fence, and the last known value and version."""
 
     __slots__ = ("cell", "fence", "max_value_bytes", "pending", "unknown", "value", "version")
 
@@ -29,14 +26,13 @@ class CellOpening:
         self.value = reply.value
         self.version = reply.version
         self.max_value_bytes = max_value_bytes
-        # While a write has not been answered, this holds its request and the value that it writes.
+        # The request and the value of a write that has not been answered.
         self.pending: tuple[Request[CellReply], bytes | None] | None = None
         self.unknown = False  # the write in ``pending`` may have been executed, although no reply came
 
 
 def check_cell(engine: Capabilities, name: str) -> str:
-    """Raise `Misuse` if a name is not allowed for a cell (a stored value), else return it."""
-    # Raises `Unsupported` if the engine has no cells.
+    """Return ``name``. Raises `Misuse` if it is not valid, and `Unsupported` if the engine has no cells."""
     if not engine.cells:
         raise Unsupported(
             f"the {engine.engine} engine has no cells (values that only a lock's holder may write); use another "
@@ -46,24 +42,17 @@ def check_cell(engine: Capabilities, name: str) -> str:
 
 
 def entry(key: str, value: bytes, create: bool) -> Change:
-    """Return a `Change` that means "store ``value`` under ``key``". Nothing is sent to the server yet.
-
-    If ``create`` is true, the change applies only if the key does not exist.
-    """
-    # Raises `Misuse` if `value` is None.
+    """Return the change that sets an entry, with ``create`` only if it is new. Raises `Misuse` for None."""
     if value is None:  # pyright: ignore[reportUnnecessaryComparison]
         raise Misuse("the value to store under a key must be bytes, not None; call delete(key) to remove an entry")
     return Change(key, value, create)
 
 
 async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_up_at: float = NEVER_S) -> CellOpening:
-    """Read the stored value named ``cell``, and return a handle for writing to it.
+    """Open a cell under the lease ``claim_state``. From now on, it refuses the writes of earlier holders.
 
-    Only the holder of the value's lock may write, and ``claim_state`` is the caller's lease on that lock. From now on,
-    the server refuses writes from earlier holders.
-
-    Raises `StaleToken` if a later holder already has write access, and `LeaseLost` if the lease has ended. Raises
-    `Misuse` if the lease is not exclusive, or is for the wrong lock.
+    Raises `StaleToken` if a later holder has opened it, and `LeaseLost` if the lease has ended. Raises `Misuse` if the
+    lease is not exclusive, or is for the wrong lock.
     """
     if claim_state.claim.weight < claim_state.turnstile.capacity:
         raise Misuse(
@@ -93,17 +82,10 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Write atomically to a cell, a record on the server that consists of a byte string and a dict. ``opening`` is the
-    handle that `open_cell` returned.
+    """Atomically write ``value`` (unless it is None) and ``changes``. Return whether each change had an effect.
 
-    ``value`` replaces the byte string, unless it is None. Each of the ``changes`` sets or deletes a key of the dict.
-    Return whether each change had an effect.
-
-    Raises:
-
-    - `StaleToken` if a later holder of the cell's lock now has write access.
-    - `Unavailable` if the server could not be reached and nothing was written.
-    - `OutcomeUnknown` if the write may or may not have happened.
+    Raises `StaleToken` if a later holder has opened the cell, `Unavailable` if nothing was written, and
+    `OutcomeUnknown` if the write may have happened.
     """
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -116,7 +98,7 @@ async def put(
     for change in changes:
         check_name(change.key, "key")
     if opening.pending is not None:
-        # The server never confirmed our previous write. Resend that one first, to keep the writes in order.
+        # The last write was never confirmed. It is resent first, to keep the writes in order.
         await _settle(session, opening, *opening.pending)
     request = session.engine.put(opening.cell, opening.fence, opening.version, session.new_id(), value, changes)
     return (await _settle(session, opening, request, value, give_up_at)).applied
@@ -129,14 +111,7 @@ async def _settle(
     value: bytes | None,
     give_up_at: float = NEVER_S,
 ) -> CellReply:
-    """Send ``request``, which writes ``value`` to a record on the server, and return the reply. Retry
-    until the time ``give_up_at``.
-
-    ``opening`` holds the client's cached copy of the record, and is updated on success. Raises `StaleToken` if
-    the server refuses the write.
-    """
-    # Remember this write as pending. If no reply arrives, its outcome is unknown, and it must be
-    # resent before the next write.
+    """Send a put, and update ``opening``. While its outcome is unknown, it stays pending. Raises as `put` does."""
     opening.pending = request, value
     try:
         reply = await session.call(request, give_up_at, opening)
@@ -149,7 +124,7 @@ async def _settle(
                 f"not have been done: {error}"
             ) from error
         raise
-    except BaseException:  # The call was interrupted, so it is unknown whether the server executed the write.
+    except BaseException:  # interrupted
         opening.unknown = True
         raise
     unknown = opening.unknown
@@ -165,22 +140,12 @@ async def _settle(
 async def read(
     session: Session, cell: str, keys: Sequence[str] | None, with_value: bool = True, give_up_at: float = NEVER_S
 ) -> CellSnapshot:
-    """Read a record from the server. ``cell`` is its name. This needs no lock, and does not disturb writers.
-
-    A record has one main value, which is read if ``with_value`` is true. It also has key-value entries: ``keys``
-    selects some, and None selects all.
-
-    Retries stop at the time ``give_up_at``.
-    """
+    """Read a cell without a lock: the entries ``keys`` (None for all), and the value if ``with_value``."""
     return await session.call(session.engine.read(cell, keys, with_value), give_up_at)
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Read the given ``keys`` of a dict that is stored on the server, or all keys if ``keys`` is None.
-
-    ``opening`` is the handle that this client got when it opened the dict for writing. Raises `StaleToken` if another
-    writer has opened it since.
-    """
+    """Read the entries ``keys`` (None for all). Raises `StaleToken` if the cell was opened again since."""
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)
     snapshot = await read(session, opening.cell, keys, with_value=False)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 KEPT = 20
-"""How many recent failovers are kept in the history of an election or of a set of partitions."""
+"""How many failovers a history keeps."""
 
 
 class ChangeStep(NamedTuple):
@@ -26,8 +26,7 @@ class ChangeStep(NamedTuple):
 class FailoverChange(NamedTuple):
     """A log entry about one failover, for example the election of a new leader after the old one died."""
 
-    # `what` says what changed and `why` gives the reason, each in one line of text. `by` names the process that made
-    # the change. `steps` lists the stages of the change in chronological order.
+    # `by` names the process that made the change. `steps` are in chronological order.
 
     what: str
     why: str
@@ -41,14 +40,12 @@ class FailoverChange(NamedTuple):
 
 
 def dump(changes: Sequence[FailoverChange]) -> list[Any]:
-    """Convert ``changes``, a history of failovers, to nested lists that can be stored as JSON. The history is
-    capped at the latest 20 entries.
-    """
+    """Return the latest `KEPT` changes as lists for JSON."""
     return [
         [one.what, one.why, one.by, [[step.what, round(step.at, 3)] for step in one.steps]] for one in changes[-KEPT:]
     ]
 
 
 def load(data: Sequence[Any]) -> list[FailoverChange]:
-    """Decode a history of failovers, such as changes of an election's leader, from its JSON form, a list of lists."""
+    """Decode the result of `dump`."""
     return [FailoverChange(what, why, by, tuple(ChangeStep(*step) for step in steps)) for what, why, by, steps in data]

@@ -1,8 +1,7 @@
-"""Leader election, built on an exclusive lock: the process that holds the lock is the leader.
+"""Leader election: the holder of a lock is the leader.
 
-Before a new leader starts work, it stores a record about itself on the server, tagged with its fencing token. The
-record only describes the leader; the lock alone decides who leads. Readers ignore the record unless its writer still
-holds the lock, so a former leader is never shown as the current one.
+Before a new leader starts work, it stores a record about itself in a cell. The lock alone decides who leads. Readers
+ignore the record unless its writer still holds the lock, so a former leader is never shown as the current one.
 """
 
 from __future__ import annotations
@@ -32,14 +31,12 @@ from .session import Session, lost_message
 OnUnsure = Literal["stop", "keep_until_deadline"]
 
 NOTED_CHARACTERS = 200
-"""The maximum length of a progress note that an election's leader publishes with `note`. Longer
-notes are cut to save space.
-"""
+"""A longer note of a leader is cut."""
 
 
 @dataclass(frozen=True, slots=True)
 class ElectionRules:
-    """The settings of a leader election, such as its queue of candidates and the length of the leader's lease."""
+    """The checked settings of an election."""
 
     turnstile: Turnstile
     ttl_s: float
@@ -57,7 +54,7 @@ class Leader:
     - ``age_s`` is how long it has led, by this machine's clock.
     - ``state`` is the text that it last published with `Leadership.note`.
 
-    ``since`` and ``age_s`` are None until a new leader has stored its start time on the server.
+    ``since`` and ``age_s`` are None until a new leader has stored its start time.
     """
 
     id: str
@@ -91,35 +88,23 @@ class Candidate(NamedTuple):
 
 
 def election_turnstile(engine: Capabilities, name: str) -> Turnstile:
-    """Return the `Turnstile` (queue) in which the candidates of the election ``name`` wait. The candidate at the head
-    of the queue is the leader.
-    """
     return Turnstile("election", check_name(name), 1, announces=engine.groups)
 
 
 def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUnsure) -> ElectionRules:
-    """Validate the settings of the leader election ``name``, and return them as an `ElectionRules` object.
-
-    ``on_unsure`` says whether a leader stops leading as soon as a renewal of its lease fails. Raises `Misuse` for an
-    invalid setting, and `Unsupported` if the lock engine does not support elections.
-    """
+    """Check an election's settings. Raises `Misuse` for a bad one, and `Unsupported` if the engine has no cells."""
     cells.check_cell(engine, name)
     if on_unsure not in get_args(OnUnsure):
         raise Misuse(f"on_unsure must be 'stop' or 'keep_until_deadline', not {shown(on_unsure)}")
     return ElectionRules(election_turnstile(engine, name), ttl_of(engine, ttl_s), on_unsure)
 
 
-# The following code runs in the processes that take part in a leader election.
-
-
 class _AnotherIsNamed(HoldfastError):
-    """Raised in a candidate that has just won an election but must step aside, because a user has asked for the
-    leadership to go to a different candidate.
-    """
+    """Raised in a candidate that has won, but must step aside because a hand-over names another one."""
 
 
 class Candidacy:
-    """The state of one process's candidacy in an election, from waiting to be elected to the end of its leadership."""
+    """One candidacy, from waiting to be elected to the end of the leadership."""
 
     def __init__(self, payload: bytes) -> None:
         self.payload = payload
@@ -130,10 +115,7 @@ class Candidacy:
         self._steps: list[ChangeStep] = []
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        """Wait until this process wins the election, and then store a record that announces it as the leader.
-
-        Raises `LeaseLost` if its lease expires before the record is written.
-        """
+        """Wait to be elected, and store the leader's record. Raises `LeaseLost` if the lease expires before that."""
         await QUEUE.take(session, claim_state, deadline)
         admitted_at = session.runtime.wall()
         if await should_step_aside(session, claim_state.turnstile, deadline):
@@ -166,29 +148,20 @@ class Candidacy:
             ) from None
 
     def note(self, step: str, state: str, at: float) -> None:
-        """Record a progress report from an election's leader. Nothing is sent to the server yet.
-
-        ``step`` is added to the leader's history with the timestamp ``at``, for example "loaded the cache". ``state``
-        replaces its current status, for example "warming up". Empty strings are ignored.
-        """
-        # This method may be called from any thread.
+        """Note a ``step`` and a ``state`` for the next write, unless they are empty. Any thread may call this."""
         if step and len(self._steps) < changes.KEPT:
             self._steps.append(ChangeStep(step[:NOTED_CHARACTERS], at))
         self._state = state[:NOTED_CHARACTERS] or self._state
 
     def _record_at(self, at: float, **changes: Any) -> bytes:
-        """Return the status record that an election's leader publishes about itself, encoded as bytes.
-
-        ``at`` is the record's timestamp. Keyword arguments override fields of the record, such as ``payload``.
-        """
+        """Return the leader's record as bytes. ``changes`` override its fields."""
         fields = {"at": at, "payload": self.payload, "state": self._state, **changes}
         return self._record.with_steps(self._steps)._replace(**fields).dump()
 
     async def update(self, session: Session, claim_state: ClaimState, payload: bytes | None) -> None:
-        """Publish the status of an election's leader on the server. Do not call this method concurrently.
+        """Write the leader's record. A ``payload`` of None keeps the previous one. Do not call this concurrently.
 
-        ``payload`` is custom data to publish with it; None keeps the previous data. ``claim_state`` is the leader's
-        lease. Raises `LeaseLost` or `StaleToken` if that lease was lost.
+        Raises `LeaseLost` or `StaleToken` if the lease was lost.
         """
         if payload is None:
             payload = self.payload
@@ -222,11 +195,7 @@ class Candidacy:
 
 
 def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimState:
-    """Create the object that tracks this process's candidacy in an election. Nothing is sent to the server yet.
-
-    ``rules`` holds the election's settings. ``payload`` is application data that other processes
-    can read about the candidate.
-    """
+    """Return the state of a new candidate's claim. Nothing is sent yet."""
     check_payload(payload)
     claim_state = session.new_claim_state(rules.turnstile, 1, rules.ttl_s, payload=payload)
     claim_state.ends_when_unsure = rules.on_unsure == "stop"
@@ -234,14 +203,9 @@ def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimSt
 
 
 async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> bool:
-    """Wait until this process is elected leader, and return True. Return False if it stepped aside because a
-    user picked another candidate.
+    """Wait to be elected. Return False after stepping aside for a named successor. After an error, leave the queue.
 
-    ``claim_state`` is its entry in the queue of candidates. ``term`` holds the data that it will publish as leader. On
-    a timeout or an error, leave the queue and raise.
-
-    Use a new ``claim_state`` for each call. A delayed request to leave the queue could
-    otherwise cancel the next attempt.
+    Use a new ``claim_state`` for each call. A delayed leave could otherwise cancel the next attempt.
     """
     try:
         await leases.acquire(session, claim_state, term, timeout_s)
@@ -251,9 +215,7 @@ async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, t
 
 
 class LeadershipBase(LeaseBase):
-    """The base class of the objects that represent this process's leadership of an election. Leadership is a kind of
-    lease: the process leads for as long as it holds the lease.
-    """
+    """A leadership, which is a lease on the election."""
 
     __slots__ = ()
 
@@ -300,31 +262,23 @@ class LeadershipBase(LeaseBase):
         self._term.note(step, state, self._session.runtime.wall())
 
 
-# The following code lets any client observe an election without taking part in it.
-
-
 async def leader(session: Session, rules: ElectionRules, timeout_s: float | None = None) -> Leader | None:
-    """Return the current leader of the election that ``rules`` describes, or None if it has no leader."""
     return (await read_state(session, rules.turnstile, deadline(session.runtime, timeout_s))).leader
 
 
 async def candidates(session: Session, rules: ElectionRules, timeout_s: float | None) -> list[Candidate]:
-    """Return the processes that wait to lead an election, the next leader first."""
+    """Return the waiting candidates, the next leader first."""
     snapshot = await session.call(session.engine.look(rules.turnstile), deadline(session.runtime, timeout_s))
     return [Candidate(claim.id, claim.owner, claim.payload, claim.age_s) for claim in snapshot.waiting]
 
 
 async def history(session: Session, rules: ElectionRules, timeout_s: float | None) -> list[FailoverChange]:
-    """Return the latest changes of leader, oldest first and at most 20. ``rules`` is the settings object
-    that identifies the election.
-    """
     give_up_at = deadline(session.runtime, timeout_s)
     record = LeadershipRecord.load((await cells.read(session, rules.turnstile.address, (), True, give_up_at)).value)
     return list(record.changes) if record else []
 
 
 def watch(session: Session, rules: ElectionRules) -> Watch[Leader | None]:
-    """Return a `Watch` on an election, which reports the current leader and then each change of leader."""
     return Watch(session, rules.turnstile, functools.partial(_look, session, rules.turnstile))
 
 
@@ -334,11 +288,7 @@ async def _look(session: Session, turnstile: Turnstile) -> tuple[Leader | None, 
 
 
 class ElectionState(NamedTuple):
-    """A snapshot of an election: its leader and the waiting candidates.
-
-    Each of them has a lease that it must keep renewing. ``first_end_s`` is the shortest time left on any
-    of these leases, in seconds.
-    """
+    """An election's leader and waiting candidates. ``first_end_s`` is the shortest time that any of them has left."""
 
     leader: Leader | None
     waiting: Sequence[ClaimView]
@@ -348,9 +298,7 @@ class ElectionState(NamedTuple):
 
 
 async def read_state(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> ElectionState:
-    """Ask the server for an election's current leader and its waiting candidates."""
-    # The leader stores a record about itself, which may outlast its leadership. Read that record first and the
-    # election's queue second, so that the queue shows whether the record's writer still leads.
+    # The record may outlast its leader, so it is read first. The queue then shows whether its writer still leads.
     record = LeadershipRecord.load((await cells.read(session, turnstile.address, (), True, give_up_at)).value)
     snapshot = await session.call(session.engine.look(turnstile), give_up_at)
     leader = _leader_of(snapshot.admitted[0], record, session.runtime.wall()) if snapshot.admitted else None
@@ -363,8 +311,7 @@ async def read_state(session: Session, turnstile: Turnstile, give_up_at: float =
 
 def _leader_of(claim: ClaimView, record: LeadershipRecord | None, wall: float) -> Leader:
     if record is None or record.token != claim.token:
-        # A new leader may not have written its record yet, so the stored record may be missing or
-        # describe the previous leader.
+        # A new leader may not have written its record yet.
         return Leader(claim.id, claim.owner, claim.payload, claim.token)
     age_s = max(0.0, wall - record.since)
     return Leader(claim.id, claim.owner, record.payload, claim.token, record.since, age_s, record.state)

@@ -1,4 +1,4 @@
-"""Sends a client's requests to the lock server, retries those that fail, and receives the server's notifications."""
+"""Sends a client's requests, retries those that fail, and receives signals."""
 
 from __future__ import annotations
 
@@ -36,12 +36,7 @@ class OutcomeTracker(Protocol):
 
 
 class EngineClient:
-    """The part of a client that talks to its engine (the service that stores the locks): it sends requests and receives
-    notifications about locks.
-    """
-
-    # A request that fails is retried for up to `patience_s` seconds. This is safe because the server recognises a
-    # repeated request by its id.
+    """The part of a session that talks to the engine. It retries a failed request for up to ``patience_s``."""
 
     def __init__(self, engine: Engine, runtime: Runtime, patience_s: float) -> None:
         self.engine = engine
@@ -50,10 +45,9 @@ class EngineClient:
         self.renewer = Renewer(engine, runtime, patience_s=patience_s)
         self.claim_states = self.renewer.claim_states
         self.mutex = runtime.mutex()
-        # Maps the address of each watched lock to the mailboxes (in-process message queues) that receive its
-        # notifications. Hold ``mutex`` to modify it.
+        # The mailboxes that watch each turnstile, by its address. Hold `mutex` to change this.
         self.watchers: dict[str, dict[int, Mailbox]] = {}
-        self.listening = False  # whether this client has subscribed to the server's notifications about its locks
+        self.listening = False  # whether this client has subscribed to signals
         self._first_listens = Pacer(runtime, patience_s, LISTENS_AT_ONCE)
         # In a forked child, this says why the parent's leases cannot be used. In any other process it is empty.
         self.abandoned = ""
@@ -74,16 +68,10 @@ class EngineClient:
         self.refuse_fork()
         raise Misuse("this client was closed: call connect() to create a new one")
 
-    # The following methods send requests to the server, and retry them if they fail.
-
     def call(
         self, request: Request[T], give_up_at: float = NEVER_S, tracker: OutcomeTracker | None = None
     ) -> Coroutine[Any, Any, T]:
-        """Send a request to the lock server, and return the reply.
-
-        A failed request is retried for up to ``self.patience_s`` seconds, but not past the deadline ``give_up_at``.
-        Then `Unavailable` is raised. If any attempt gets no reply, ``tracker.unknown`` is set to True.
-        """
+        """Send a request, and return the reply. Failures are retried as in `retry`."""
         self.refuse_fork()
         request.give_up_at = give_up_at
         return self.retry(request.op, partial(self.runtime.call, request), give_up_at, tracker)
@@ -95,17 +83,14 @@ class EngineClient:
         give_up_at: float = NEVER_S,
         tracker: OutcomeTracker | None = None,
     ) -> T:
-        """Send a request to the server by calling ``attempt``, retry until it succeeds, and return the result.
+        """Call ``attempt(timeout_s)`` until it succeeds, and return the result.
 
-        ``operation`` names the request in error messages. ``tracker`` records whether any attempt got no reply.
-
-        Raises `Unavailable` when time runs out. That is after the client's retry timeout (``self.patience_s``) or at
-        the deadline ``give_up_at``, whichever comes first.
+        Raises `Unavailable`, which names ``operation``, after ``patience_s`` or at ``give_up_at``. If any attempt gets
+        no reply, ``tracker.unknown`` is set.
         """
         started = self.runtime.now()
         try:
-            # Give the first attempt only half of the timeout. If its connection is dead, the other half is left for a
-            # retry on a new connection.
+            # If the connection is dead, half of the time is left for a retry on a new one.
             return await attempt(max(min(self.patience_s, give_up_at - started) / 2, LEAST_TRY_S))
         except (OutcomeUnknown, Unavailable) as error:
             return await self.try_again(operation, attempt, started, give_up_at, tracker, error)
@@ -119,14 +104,7 @@ class EngineClient:
         tracker: OutcomeTracker | None,
         error: Exception,
     ) -> T:
-        """Retry a request that has just failed with ``error``, with exponential backoff, and return its result.
-
-        ``attempt`` takes a timeout and sends the request once. ``operation`` names the request in error messages.
-        ``tracker`` records whether any attempt got no reply.
-
-        Raises `Unavailable` when time runs out. That is ``self.patience_s`` seconds after ``started`` or at the
-        deadline ``give_up_at``, whichever comes first.
-        """
+        """Go on as `retry` does after a first attempt, made at ``started``, has failed. The pauses grow."""
         give_up_at = min(started + self.patience_s, give_up_at)
         attempts = 1
         while True:
@@ -150,15 +128,12 @@ class EngineClient:
                 error = failure
 
     async def call_many(self, requests: Sequence[Request[T]], give_up_at: float = NEVER_S) -> list[T]:
-        """Send many requests to the server in large batches, and return the replies in the same order."""
-        # If a request in a batch fails, it is retried individually. If the retries fail too, this
-        # method raises their error.
+        """Send requests in batches, and return the replies in order. A failed one is retried alone, and may raise."""
         self.refuse_fork()
         results: list[T] = []
         for start in range(0, len(requests), REQUESTS_AT_ONCE):
             batch = requests[start : start + REQUESTS_AT_ONCE]
-            # Use at most half of the remaining time for this batch. The other half is left
-            # for retrying failed requests.
+            # Half of the time is left for retries.
             timeout_s = max(LEAST_TRY_S, min(self.patience_s, (give_up_at - self.runtime.now()) / 2))
             replies = await self.runtime.call_many(batch, timeout_s)
             for request, reply in zip(batch, replies, strict=True):
@@ -170,15 +145,10 @@ class EngineClient:
                     results.append(reply)
         return results
 
-    # The following methods handle the notifications that the engine sends about locks.
-
     async def listen(self, give_up_at: float = NEVER_S) -> bool:
-        """Subscribe to the server's notifications about this client's locks.
+        """Subscribe to signals. Raises `Unavailable` if the engine cannot be reached.
 
-        Return True if the client was not subscribed before. The caller may then have missed notifications, and must ask
-        the server for the current state.
-
-        Raises `Unavailable` if the server cannot be reached.
+        Return True if this is new. The caller may then have missed signals, and must ask for the current state.
         """
         self.refuse_fork()
         if self.listening:
@@ -197,10 +167,9 @@ class EngineClient:
         return self.retry("signals", partial(self.runtime.listen, self.deliver, self.resync), give_up_at)
 
     async def watch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
-        """Start posting a notification to ``mailbox`` whenever a client joins or leaves the queue of a lock.
+        """Post to ``mailbox`` whenever a claim enters or leaves ``turnstile``, which must have ``announces`` set.
 
-        ``turnstile`` describes the lock. Its ``announces`` flag must be set, because that flag tells the server to send
-        these notifications. Raises `Unavailable` if the server cannot be reached.
+        Raises `Unavailable` if the engine cannot be reached.
         """
         await self.listen()
         with self.mutex:
@@ -212,8 +181,7 @@ class EngineClient:
             raise
 
     async def unwatch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
-        """Stop notifying this client when others join or leave the queue of a lock."""
-        # If the request to unsubscribe fails, the engine keeps sending notifications, and this client ignores them.
+        """Undo `watch`. If the request fails, the engine goes on signalling, and this client ignores that."""
         forks.check()
         address = turnstile.address
         with self.mutex:
@@ -226,14 +194,13 @@ class EngineClient:
         with contextlib.suppress(HoldfastError):
             await self.runtime.unwatch(turnstile)
             if address in self.watchers:
-                # Another thread began to watch this lock while we were unsubscribing. We may have cancelled its
-                # subscription too, so subscribe again.
+                # Another thread began to watch meanwhile, and its subscription may have been cancelled too.
                 await self.retry("signals", partial(self.runtime.watch, turnstile))
                 for other in list(self.watchers.get(address, {}).values()):
                     other.post(Signal(model.CHANGED, address))
 
     def deliver(self, signal: Signal) -> None:
-        """Pass a notification from the server on to the thread or task that waits for it."""
+        """Pass a signal on to the thread or task that waits for it."""
         if signal.kind == model.CHANGED:
             for mailbox in list(self.watchers.get(signal.key, {}).values()):
                 mailbox.post(signal)
@@ -252,11 +219,7 @@ class EngineClient:
                 claim_state.mailbox.post(signal)
 
     def resync(self) -> None:
-        """Recover from lost server notifications, by polling the server instead.
-
-        Each waiting lock request checks whether it was granted. Code that watches for changes, such as a new leader, is
-        told to read the current state again.
-        """
+        """Make all waiting claims and all watchers ask again, since signals may have been lost."""
         self.renewer.check_all()
         for address, mailboxes in list(self.watchers.items()):
             for mailbox in list(mailboxes.values()):

@@ -61,6 +61,6 @@ async def ask_to_leave(session: Session, claims: Mapping[str, Turnstile], timeou
 async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) -> None:
     """Remove a claim at once, and leave a tombstone. Raises `Unavailable` if the engine does not answer."""
     for tombstone in (False, True):
-        # Do not merge the two requests. The tombstone would then record a successful removal, and the server would
-        # repeat that answer to the evicted client. Its `release()` would succeed, instead of reporting the lost lock.
+        # Do not merge the two requests. The tombstone would then record a successful removal, and the engine would
+        # repeat that answer to the evicted client, whose `release()` would not report the loss.
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

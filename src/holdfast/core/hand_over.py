@@ -1,8 +1,8 @@
 """Graceful change of leader: any process can ask the leader of an election to resign.
 
-The process stores its request in a separate queue on the server, which the leader watches. The request names the
-current leader, so later leaders ignore it. The leader stops its work and resigns before the next candidate is elected.
-So there are never two leaders at once, as there can be when a leader is removed by force.
+The process stores its request in a separate turnstile, which the leader watches. The request names the current leader,
+so later leaders ignore it. The leader stops its work and resigns before the next candidate is elected. So there are
+never two leaders at once, as there can be when a leader is removed by force.
 
 A request may also name a successor. Each candidate ahead of the successor then moves to the back of the election's
 queue when its turn comes. The requesting process must not remove those candidates itself, because one of them may have
@@ -34,7 +34,7 @@ RETRY_S = 1.0
 """How long a leader waits before it looks for requests again after an error."""
 
 NEW_LEADER_POLL_S = 0.01
-"""How many seconds to wait between polls while a newly elected leader has not yet confirmed that it has started."""
+"""The pause between looks while a new leader has not yet stored its record."""
 
 
 class HandOverRequest(NamedTuple):
@@ -102,14 +102,11 @@ async def _wait_for_request(
 async def hand_over(
     session: Session, rules: ElectionRules, to: str | None, stay_out_s: float, timeout_s: float | None
 ) -> Leader:
-    """Ask the leader of an election to resign, and return the next leader once it has taken over.
+    """Ask the leader to resign, and return the next leader once it has taken over.
 
-    - ``rules`` holds the election's name and settings.
-    - ``to`` optionally names the next leader. Other candidates then let it go first, and are asked to
-      resign if they win anyway.
-    - ``stay_out_s`` is how many seconds the old leader should wait before it campaigns again.
-    - ``timeout_s`` is how many seconds to keep trying. After that, the request to resign is withdrawn, and
-      `AcquireTimeout` is raised.
+    ``to`` may name the next leader. Other candidates then let it go first, and are asked to resign if they win anyway.
+    The old leader should wait ``stay_out_s`` before it campaigns again. After ``timeout_s``, the request is withdrawn,
+    and `AcquireTimeout` is raised.
     """
     if to is not None and not to:
         raise Misuse(
@@ -127,14 +124,12 @@ async def hand_over(
 
 
 class _QueueState(NamedTuple):
-    """A snapshot of an election: its leader, and the candidates that are waiting to lead."""
-
     leader: Leader | None
-    # Whether the election's winner has recorded on the server that it has started to lead.
+    # Whether the leader has stored its record.
     began: bool
-    # Maps the id of each candidate that is waiting to lead to the name of its process, in queue order.
+    # The owner of each waiting candidate, by its id, in queue order.
     waiting: dict[str, str]
-    # The id of the election leader that we have asked to resign, or an empty string.
+    # The id of the leader that a standing request names, or "".
     asked: str
 
 
@@ -147,11 +142,10 @@ class _Asking:
         self._requests = requests_turnstile(session.engine.capabilities, rules.turnstile)
         self._to = to
         self._stay_out_s = stay_out_s
-        self._former: Leader | None = None  # the election's original leader, which is to be replaced
-        # The ids of the candidates that were waiting while the original leader still led. Some may run in that leader's
-        # process, so only their ids tell them apart from it.
+        self._former: Leader | None = None  # the leader that is to be replaced
+        # The candidates that waited while it led. Some may run in its process, so only their ids tell them from it.
         self._rivals: set[str] = set()
-        self._asked = ""  # the id of the election leader that we last asked to resign
+        self._asked = ""  # the id of the leader that was last asked
         self._request: ClaimState | None = None
 
     async def wait(self, until: float) -> Leader:
@@ -191,9 +185,9 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the candidate that was first asked to resign, even if it was elected again."""
-        # A re-elected leader has a new id, so we recognize it by its process, `owner`. That process may also run other
-        # candidates, whose ids are in `_rivals`. They do not count as the former leader.
+        """Return whether ``leader`` is the one that was first asked to resign, even if it was elected again under a new
+        id.
+        """
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -203,19 +197,16 @@ class _Asking:
     async def _look(self) -> tuple[_QueueState, float]:
         leader, waiting, end_s, began = await election.read_state(self._session, self._rules.turnstile)
         if leader is not None and not began:
-            # The election's winner has not yet recorded on the server that it has started to lead. We get no
-            # notification when it does, so poll again soon.
+            # No signal comes when the leader stores its record.
             end_s = min(end_s, NEW_LEADER_POLL_S)
-        # `asked` is the id of the leader that we have asked to resign. Our request can expire on the server, for
-        # example during an outage. Then leave `asked` empty, so that we ask again.
+        # The request can expire, as during an outage, and then has to be made again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # The user wants a new leader. If the wrong candidate wins, we ask that one to resign too. Only the original
-        # leader is barred from the election for `stay_out_s` seconds.
+        # A wrong winner is asked to resign too, but only the first leader has to stay out.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

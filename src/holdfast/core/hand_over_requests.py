@@ -54,8 +54,8 @@ async def should_step_aside(session: Session, elected: Turnstile, give_up_at: fl
     if not names:
         return False
     waiting = (await session.call(session.engine.look(elected), give_up_at)).waiting
-    # Several `hand_over(to=...)` calls may each name a different next leader. Obey the earliest call. If we obeyed them
-    # all, two named candidates could give way to each other forever.
+    # Several requests may name different successors. Only the earliest counts, or two could give way to each other for
+    # ever.
     for name in names:
         if is_named(name, session.owner):
             return False

@@ -30,15 +30,11 @@ class OwnerLifetime:
         self._holder = holder
 
     def __del__(self) -> None:
-        # Python deletes this object when its thread or task ends. Tell the `LeaseHolder`, which tracks the
-        # locks of that thread or task.
         self._holder.leave()
 
 
 class HeldLeases:
-    """A client's record of which locks are held by which thread or task."""
-
-    # In the methods of this class, the argument `key` is a string that identifies a lock.
+    """A client's record of which thread or task holds which locks, by their `LockSpec.key`."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._local_values = runtime.local_values
@@ -255,19 +251,11 @@ class HeldLeases:
         return found.entered_with if is_kept else None
 
     def to_inherit(self) -> list[LeaseHolder]:
-        """Return the lock bookkeeping to pass on to a forked child process.
-
-        The child needs it if the fork happens inside ``with lock:``. It covers the current thread's locks, and those
-        that this process inherited from its own parent.
-        """
+        """Return the records that a forked child needs to exit the ``with`` blocks that were open during the fork."""
         return [self._own(), *self._inherited]
 
     def inherit(self, holders: list[LeaseHolder]) -> None:
-        """After a fork, record which locks the parent holds, so that the child can exit ``with``
-        blocks that the parent entered.
-        """
-        # The parent process still owns its distributed locks. The forked child only keeps the records of them, in order
-        # to exit any `with lock:` block that was open during the fork.
+        """Take over the result of the parent's `to_inherit`. The parent still owns the leases."""
         self._inherited = holders
         for holder in holders:
             holder.move(self._mutex, self._everyone)

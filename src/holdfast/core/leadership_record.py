@@ -1,4 +1,4 @@
-"""The status record that the leader of an election stores on the server, and its encoding. This module does no I/O."""
+"""The record that a leader stores about itself, and its encoding. No I/O."""
 
 from __future__ import annotations
 
@@ -12,15 +12,11 @@ from . import changes
 from .changes import ChangeStep, FailoverChange
 
 RESIGNED = "resigned"
-"""The value of `LeadershipRecord.state` that says that an election's leader has resigned. Any other value is a
-free-form status message from the leader.
-"""
+"""The state of a leader that has resigned. Any other state is the leader's own text."""
 
 
 class LeadershipRecord(NamedTuple):
-    """The status that an election's leader stores on the server: who it is, its fencing token, since when it has
-    led, and what it is doing.
-    """
+    """Who leads, under which token, since when, and what it is doing."""
 
     leader: str
     token: int
@@ -34,7 +30,6 @@ class LeadershipRecord(NamedTuple):
     """The election's recent changes of leader, oldest first. The list ends with the change that elected this leader."""
 
     def dump(self) -> bytes:
-        """Encode the information about the leader of an election as bytes."""
         fields = self._asdict() | {
             "since": round(self.since, 3),
             "at": round(self.at, 3),
@@ -45,7 +40,7 @@ class LeadershipRecord(NamedTuple):
 
     @classmethod
     def load(cls, value: bytes | None) -> LeadershipRecord | None:
-        """Decode the information about the leader of an election. Return None if it cannot be read."""
+        """Decode a record. Return None if it cannot be read."""
         with contextlib.suppress(ValueError, TypeError, LookupError, AttributeError):
             fields: dict[str, Any] = json.loads(value or b"")
             return cls(
@@ -65,18 +60,13 @@ class LeadershipRecord(NamedTuple):
 
     @property
     def resigned(self) -> bool:
-        """Whether the election's leader has resigned, according to this status record."""
         return self.state == RESIGNED
 
 
 def first_record(
     before: LeadershipRecord | None, owner: str, token: int, payload: bytes, admitted_at: float
 ) -> LeadershipRecord:
-    """Build the record that a newly elected leader stores about itself.
-
-    ``before`` is the previous leader's record, or None. The new record copies its history of leader
-    changes, and adds this one.
-    """
+    """Return a new leader's record, which continues the history of the previous leader's, ``before``."""
     what, why, steps = f"{owner} leads", "nobody led before", [ChangeStep("admitted", admitted_at)]
     earlier: tuple[FailoverChange, ...] = ()
     if before is not None:

@@ -71,39 +71,29 @@ class LeaseHolder:
     __slots__ = ("_everyone", "_mutex", "ended", "held", "is_gone", "local_values")
 
     def __init__(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        # Maps each lock's key to the acquisitions of that lock that have not been released yet, oldest first.
+        # For each key, the acquisitions that have not been released yet, oldest first.
         self.held: dict[str, list[Acquisition]] = {}
-        # Remembers locks that are no longer held, by key. The value is None if the lock was released. If the lock was
-        # lost, the value is the lost lease.
+        # For each key that is no longer held: None if it was released, or the lease if that was lost.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        # For an asyncio task, a weak reference to an object whose `has_ended()` tells us whether the task has
-        # finished. None for a thread.
+        # For an asyncio task, its values, whose `has_ended()` can be true long before they are garbage-collected.
         self.local_values: weakref.ref[Any] | None = None
-        self._mutex = mutex  # needed because other threads also update this holder's list of locks
-        # Register in the set of all lock holders. That lets another thread release our locks if our own
-        # thread exits without doing so.
+        self._mutex = mutex  # other threads change these records too
+        # So another thread can release what this one leaves behind.
         self._everyone = everyone
         everyone.add(self)
 
     def has_ended(self) -> bool:
         """Return whether the thread or task has ended."""
-        # An asyncio task can finish long before its task-local storage, `local_values`, is
-        # garbage-collected. So check for both.
         if self.is_gone or self.local_values is None:
             return self.is_gone
         local_values = self.local_values()
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Prepare this record of held locks for use in a forked child process. The child needs it to exit any
-        ``with lock:`` block that was open during the fork.
-
-        The record joins ``everyone``, the child's set of lock holders, and is protected by the
-        child's ``mutex`` from now on.
+        """Move this record to a forked child's ``mutex`` and ``everyone``. Its thread or task runs only in
+        the parent.
         """
-        # The thread or task that holds these locks runs only in the parent process, so mark it
-        # as gone in the forked child.
         self.is_gone = True
         self._mutex = mutex
         self._everyone = everyone
@@ -138,11 +128,7 @@ class LeaseHolder:
             self.held.setdefault(key, []).append(new)
 
     def top(self, key: str, block: object = None) -> Acquisition | None:
-        """Return this thread's or task's latest unreleased acquisition of the lock ``key``, or None.
-
-        If ``block`` is given, it is the lock object of a ``with`` statement. Only acquisitions made by
-        ``with block:`` are then considered.
-        """
+        """Return the latest unreleased acquisition of ``key``, or with ``block`` that of this ``with`` statement."""
         for acquisition in reversed(self.held.get(key, ())):
             if acquisition.lease is not None if block is None else acquisition.block is block:
                 return acquisition
@@ -163,8 +149,8 @@ class LeaseHolder:
                 found = self.top(key, block)
             ending = found
             if found is not None and found.lease is None:
-                # Inside `with lock:`, the application called `lock.release()` by hand, and the block is now ending. If
-                # it also called `lock.acquire()` afterwards, release that new lease instead.
+                # The application released by hand inside the block. If it acquired again afterwards, that lease is
+                # released.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None or ending is None:

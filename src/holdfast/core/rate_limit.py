@@ -28,8 +28,7 @@ class RateLimitRules:
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
     """Validate the settings of a rate limit, and return them."""
-    # The rate limit counts each call as a semaphore permit that stays taken for one period. Refuse engines that cannot
-    # guarantee this, such as those that free a client's permits when it disconnects.
+    # A permit must stay taken for a whole period, even if its client disconnects.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
             f"the {engine.engine} engine does not support rate limits, because it would stop counting a "
@@ -49,10 +48,7 @@ def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
 
 
 async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None) -> None:
-    """Wait until a rate limit allows one more call. Raises `AcquireTimeout` after ``timeout_s`` seconds.
-
-    ``session`` is the connected client. ``rules`` has the limit's name, number of calls and period.
-    """
+    """Wait until the limit allows one more call. Raises `AcquireTimeout` after ``timeout_s``."""
     give_up_at = deadline(session.runtime, timeout_s)
     while True:
         permit = _new_permit(session, rules)
@@ -70,18 +66,13 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Keep a rate limiter's ``permit`` until it expires, instead of releasing it. This is how a
-    call counts against the limit.
-
-    Return False if the permit was already lost.
-    """
+    """Leave ``permit`` to expire, so that its call counts against the limit. Return False if it was already lost."""
     try:
         await detaching.let_go(session, permit)
     except LeaseLost:
         return False
     except HoldfastError:
-        # This error will propagate, so the caller will not make the call that the permit was for. Return the permit to
-        # the rate limiter, so that others can use it.
+        # The caller will not make its call, so others can have the permit.
         await session.undo(permit, 0.0)
         raise
     except BaseException:

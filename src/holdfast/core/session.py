@@ -1,4 +1,4 @@
-"""Manages the locks of one connected client: sends its requests to acquire, renew and release them."""
+"""`Session`, which enters, renews and releases the claims of one connected client."""
 
 from __future__ import annotations
 
@@ -28,14 +28,10 @@ background."""
 
 
 class Session(EngineClient):
-    """The state of a connected client: the locks that it holds or waits for, and the loop that renews their leases."""
-
-    # Use each instance from the threads of a single process, or from a single event loop.
+    """All that a client keeps while it is connected. It serves the threads of one process, or one event loop."""
 
     sticky_leases: Any
-    """The `StickyLeases` object, which tracks leases that stay held after a release so that they can be reused. The
-    client assigns this attribute; the session itself does not use it.
-    """
+    """The client's `StickyLeases`. The client sets this, and the session does not use it."""
 
     def __init__(
         self, engine: Engine, runtime: Runtime, *, patience_s: float, owner: str, hooks: tuple[Hook, ...] = ()
@@ -49,12 +45,11 @@ class Session(EngineClient):
         self.own_waits = OwnWaits(self)
         self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}
         """What keeps this client's members in their groups, by the group's address and the member's payload."""
-        # Whether to subscribe to the server's notifications before acquiring the first lock. Engines that tie locks to
-        # a connection or session report a lost lock only that way.
+        # Engines that tie claims to a connection or session report a loss only by a signal.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
         self.numbers = itertools.count(1)
-        # A function that returns whether the current thread is the one that reads the server's replies. That thread
-        # would deadlock if it waited for a reply, for example in a finalizer that releases a lock.
+        # Whether the current thread is the one that reads the engine's replies. It would deadlock if it waited for one,
+        # as in a finalizer that releases a lock.
         self._receives_replies: Callable[[], bool] = getattr(runtime.link, "receives_replies", bool)
 
     def new_claim_state(
@@ -67,18 +62,10 @@ class Session(EngineClient):
         payload: bytes = b"",
         mailbox: Mailbox | None = None,
     ) -> ClaimState:
-        """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet.
-
-        - ``turnstile`` identifies the lock.
-        - ``weight`` is the number of permits to take, as with a semaphore.
-        - ``renews`` says whether the lease is renewed automatically while the lock is held.
-        - ``max_hold_s`` is the longest time that the lock may be held, in seconds, or None for no limit.
-        - ``payload`` is data to store with the lock request.
-        - ``mailbox`` is a queue for notifications, such as "lock granted". By default, a new one is created.
-        """
+        """Return the state of a new claim. Nothing is sent yet."""
         runtime = self.runtime
         inbox = runtime.inbox
-        id = f"{inbox}.{next(self.numbers):x}"  # This is an inlined copy of the method `new_id`.
+        id = f"{inbox}.{next(self.numbers):x}"  # `new_id`, inlined
         claim = Claim(id, weight, ttl_s, inbox, self.owner, payload)
         claim_state = ClaimState(turnstile, claim, mailbox or runtime.mailbox(), renews=renews, max_hold_s=max_hold_s)
         if self.hooks:
@@ -86,16 +73,11 @@ class Session(EngineClient):
         return claim_state
 
     def watch_handle(self, claim_state: ClaimState, handle: object) -> None:
-        """Arrange for a lease to be released if ``handle``, the lease object that the application holds, is
-        garbage-collected while the lease is still held.
-        """
+        """Release the lease if the application's object for it, ``handle``, is garbage-collected while it is held."""
         claim_state.handle = weakref.ref(handle, lambda _: self.renewer.orphan(claim_state))
 
     def new_life(self) -> LeaseLife | None:
-        """Create a dispatcher that reports one lease's events, such as acquisition and release, to the user's hooks.
-
-        Return None if the client has no hooks.
-        """
+        """Return what reports a new lease's events to the hooks, or None without hooks."""
         return LeaseLife(self.hooks, self.engine.capabilities.engine, self.runtime.now) if self.hooks else None
 
     def new_id(self) -> str:
@@ -103,10 +85,7 @@ class Session(EngineClient):
         return f"{self.runtime.inbox}.{next(self.numbers):x}"
 
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
-        """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait.
-
-        Raises `Unavailable` if the engine (the service that stores the locks) does not answer.
-        """
+        """Send a claim, and return its status. Raises `Unavailable` if the engine does not answer."""
         forks.check()
         runtime, renewer = self.runtime, self.renewer
         if renewer.closing or (self._listens_first and not self.listening):
@@ -115,24 +94,20 @@ class Session(EngineClient):
             give_up_at = await self._wait_to_enter(claim_state, give_up_at)
         if claim_state.first_sent is None:
             if claim_state.token and not claim_state.unknown:
-                # Our earlier place in the lock's queue expired, so we are joining again. Use a new id: another client
-                # may still be deleting the old entry, and must not delete the new one by mistake.
+                # The earlier claim has expired. Another client may still be deleting it, and must not hit the new one.
                 self.claim_states.pop(claim_state.claim.id, None)
                 claim_state.claim = claim_state.claim._replace(id=self.new_id())
             claim_state.first_sent = runtime.now()
-        # Count the lease's TTL from the first attempt to send this request, even on a retry, because the server may
-        # have executed that first attempt.
+        # The TTL counts from the first attempt, because the engine may have executed that one.
         sent = claim_state.first_sent
         claim = claim_state.claim
-        # A notification about this lock request may arrive before the reply to it, so register the
-        # request before sending it.
+        # A signal may arrive before the reply.
         self.claim_states[claim.id] = claim_state
         answered = False
         try:
             request = self.engine.enter(claim_state.turnstile, claim, nowait)
             request.give_up_at = give_up_at
-            # The next lines are a copy of `self.retry()`. Not calling that method saves time in the common case that
-            # the first attempt succeeds.
+            # This is `retry`, inlined to make a successful first attempt faster.
             started = runtime.now()
             try:
                 timeout_s = min(self.patience_s, give_up_at - started) / 2
@@ -143,15 +118,13 @@ class Session(EngineClient):
             answered = True
         except HoldfastError:
             if not claim_state.unknown and claim_state.deadline == NEVER_S:
-                # The request to acquire the lock certainly had no effect on the server. Mark it as never sent, so that
-                # no release is sent for it.
+                # The request certainly had no effect, so no release has to be sent.
                 claim_state.first_sent = None
             raise
         finally:
             renewer.enters.give_back(claim_state, answered)
         if status.state is State.ADMITTED and not status.wanted and not renewer.closing:
-            # The lock was granted at once. For speed, record that here instead of calling the
-            # general handler `_entered`.
+            # The usual case is faster without `_entered`.
             self.claim_states[claim.id] = claim_state
             claim_state.acknowledge(sent, status, renewer.renew_share)
             renewer.reschedule(claim_state)
@@ -193,16 +166,13 @@ class Session(EngineClient):
             claim_state.claim = claim_state.claim._replace(id=self.new_id())
             return await self.enter(claim_state, nowait, give_up_at)
         if not claim_state.unknown:
-            # The server refused the lock, and no earlier attempt is still in flight. Clear `first_sent`, so that
-            # cleanup does not send a needless release.
+            # No earlier attempt is in flight, so no release has to be sent.
             claim_state.first_sent = None
         return status
 
     async def enter_many(self, claim_states: Sequence[ClaimState]) -> list[ClaimStatus]:
-        """Request many locks at once: join the queue of each in a single batch, and return
-        the status of each request.
-
-        After an error, some of the requests may have reached the server. The caller must then withdraw all of them.
+        """Send many claims in one batch, and return their statuses. After an error, the caller must withdraw
+        them all.
         """
         await self._prepare(NEVER_S)
         if self.renewer.behind:
@@ -224,8 +194,9 @@ class Session(EngineClient):
         return statuses
 
     async def renew_one(self, claim_state: ClaimState, give_up_at: float = NEVER_S) -> ClaimStatus:
-        """Renew one lease, and return its status. Raises `Unavailable` if the server does not answer."""
-        # The returned status is GONE if the server no longer has this client as a holder or waiter of the lock.
+        """Renew one claim, and return its status, which may be GONE. Raises `Unavailable` if the engine does not
+        answer.
+        """
         if claim_state.admitted:
             return await self._renew_now(claim_state, give_up_at)
         return await self.renewer.follow_ups.run(claim_state, give_up_at, partial(self._renew_now, claim_state))
@@ -256,8 +227,7 @@ class Session(EngineClient):
 
     def _record(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
         if self.renewer.closing:
-            # The client was closed while its lock request was in flight. Before raising an error, mark the request as
-            # sent. Only requests with that mark are withdrawn from the server during cleanup.
+            # The client was closed during the request. The clean-up withdraws only claims that are marked as sent.
             claim_state.first_sent = sent
             self._refuse()
         self.claim_states[claim_state.claim.id] = claim_state
@@ -274,10 +244,9 @@ class Session(EngineClient):
         return claim.id in self.claim_states and claim_state.deadline - self.runtime.now() >= claim.ttl_s / 3
 
     def mark_held(self, claim_state: ClaimState, hold_until: float = NEVER_S) -> None:
-        """Record that this client now holds the lock that it requested with ``claim_state``.
+        """Record that the acquiring thread or task has learned of the admission.
 
-        This is called once the acquiring thread or task has learned that the lock was granted. A lease with
-        ``max_hold_s`` ends at ``hold_until`` at the latest.
+        A lease with ``max_hold_s`` ends at ``hold_until`` at the latest.
         """
         claim_state.admitted_at = self.runtime.now()
         claim_state.admitted = True
@@ -303,7 +272,7 @@ class Session(EngineClient):
     async def release(self, claim_state: ClaimState) -> None:
         """Release a lease. Raises `LeaseLost` if the lease was already lost.
 
-        If the server is unreachable, return normally and retry the release in the background. No error is raised,
+        If the engine is unreachable, return normally and retry the release in the background. No error is raised,
         because the lock protected the caller's work to the end.
         """
         forks.check()
@@ -316,8 +285,7 @@ class Session(EngineClient):
         except LeaseLost:
             raise
         except BaseException:
-            # The release request was interrupted, for example by Ctrl-C, so it is unknown
-            # whether the engine executed it.
+            # After an interrupt, it is unknown whether the engine executed the request.
             claim_state.unknown = True
             if claim_state.ended != "lost":
                 self.renewer.end(claim_state, "released")
@@ -330,14 +298,14 @@ class Session(EngineClient):
         runtime, renewer = self.runtime, self.renewer
         now = runtime.now()
         if not renewer.remove(claim_state):
-            # `remove` returns False if the lease has already ended, or if another thread is ending it.
+            # The lease has already ended, or another thread is ending it.
             if claim_state.ended == "lost" or (not claim_state.ended and claim_state.is_over(now)):
                 raise LeaseLost(lost_message(claim_state, "it expired"))
             return
         if claim_state.is_over(now):
             renewer.end_as_lost(claim_state, "it expired" if now >= claim_state.deadline else "it was not confirmed")
             raise LeaseLost(lost_message(claim_state))
-        # The caller has stopped relying on the lease, so mark it as released even before the server is told.
+        # The caller has stopped relying on the lease, so it counts as released before the engine is told.
         claim_state.ended = "released"
         request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
         request.give_up_at = now + self.patience_s
@@ -356,8 +324,7 @@ class Session(EngineClient):
         renewer.end(claim_state, "released")
 
     async def release_many(self, claim_states: Sequence[ClaimState]) -> None:
-        """Release many leases with one request."""
-        # If a lease cannot be released now, its release is retried in the background.
+        """Release many leases in one batch. Those that fail are retried in the background."""
         forks.check()
         now = self.runtime.now()
         due: list[ClaimState] = []
@@ -388,13 +355,10 @@ class Session(EngineClient):
                 self.renewer.confirm_release(claim_state)
 
     async def undo(self, claim_state: ClaimState, patience_s: float = CLEANUP_S) -> None:
-        """Withdraw a lock request after acquiring the lock failed or was interrupted.
+        """Withdraw a claim after its acquisition failed or was interrupted, since the engine may still have it.
 
-        The server may still have queued or granted the request, so it is told to release it. ``patience_s`` is how many
-        seconds to spend retrying that release.
+        The release is sent at least once. After ``patience_s``, it is retried in the background.
         """
-        # The release is always sent at least once. If it has not succeeded after `patience_s` seconds, a background
-        # task takes over the retries.
         forks.check()
         try:
             self._give_up(claim_state)
@@ -402,16 +366,12 @@ class Session(EngineClient):
                 await self.runtime.shield(self._leave(claim_state, self.runtime.now() + patience_s), CLEANUP_S)
         except BaseException:
             if claim_state.first_sent is not None:
-                # The cleanup was itself interrupted, for example by Ctrl-C. The server may still have our lock request,
-                # so withdraw it in the background.
+                # The clean-up was itself interrupted.
                 self.renewer.release_later(claim_state, claim_state.first_sent)
             raise
 
     def undo_later(self, claim_state: ClaimState) -> None:
-        """Clean up after a failed or interrupted attempt to acquire a lock.
-
-        The server may have granted or queued the request anyway, so send a release in the background.
-        """
+        """Do the same as `undo`, in the background."""
         try:
             self._give_up(claim_state)
         finally:
@@ -449,12 +409,8 @@ class Session(EngineClient):
         self.renewer.remove(claim_state)
         self.renewer.end(claim_state, "detached")
 
-    # The following methods clean up when the client is closed, or the process has forked.
-
     async def close(self) -> None:
-        """Release all leases of this client, and wake any of its threads or tasks that are
-        waiting for news from the server.
-        """
+        """Release all leases, and wake the threads or tasks that wait for signals."""
         await self.renewer.close()
         self.resync()
 

@@ -59,8 +59,8 @@ def locked(
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorate the function of a Celery task, so that each run holds the lock ``name``. Put it below ``@app.task``.
 
-    ``{argument}`` in the name is replaced by the value of that argument.
-    ``ttl_s`` is the length of the lease, as in `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
+    ``{argument}`` in the name is replaced by the value of that argument. ``ttl_s`` is the length of the lease, as in
+    `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
 
     ``on_busy`` says what a task does if the lock is taken:
 
@@ -68,8 +68,8 @@ def locked(
     - ``skip``: the task ends with the result None.
     - ``wait``: the task blocks its worker until the lock is free.
 
-    ``timeout_s`` is how many seconds a task waits for the lock. With
-    ``retry`` and ``skip``, the default is 0. With ``wait``, the default is no limit, and a timeout raises `AcquireTimeout`.
+    ``timeout_s`` is how many seconds a task waits for the lock. With ``retry`` and ``skip``, the default is 0. With
+    ``wait``, the default is no limit, and a timeout raises `AcquireTimeout`.
 
     Retries by this decorator never count towards the task's ``max_retries``.
 

@@ -61,8 +61,7 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # Before acquiring either lock, raise an error if the caller would deadlock on a lock that it already holds. We
-        # need only the error from this call, not its result.
+        # This raises if the caller would wait for itself.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
@@ -82,11 +81,6 @@ class Both:
     def _acquire_pair(
         self, new: Callable[[float | None], Lease | None], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire another library's lock and then a holdfast lock, in order to hold both. Return the holdfast
-        lease, or None on a timeout.
-
-        The callback ``new`` acquires the holdfast lock. Its argument is the number of seconds left of ``timeout_s``.
-        """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=False)
         lease: Lease | None = drive(both.acquire(session, spec, old, new, timeout_s, block))
@@ -108,8 +102,8 @@ class Both:
             return self._acquire(None, self)
         except BaseException:
             if both.last(session, spec) is not before:
-                # An exception such as KeyboardInterrupt arrived just after the acquisition succeeded. Python does not
-                # call `__exit__` when `__enter__` raises, so call it here to undo the acquisition.
+                # An interrupt came just after the acquisition. Python does not call `__exit__` when `__enter__`
+                # raises.
                 self.__exit__(None, None, None)
             raise
 

@@ -136,9 +136,8 @@ def _held_lock() -> _thread.LockType:
 
 def _release(session: Session, ended: _thread.LockType) -> None:
     with contextlib.suppress(Exception):
-        session.renewer.closing = True  # This stops the session from renewing its leases and from acquiring new ones.
-        # This process may hold a lock and also have a newer request waiting for it. Withdraw the newest requests first,
-        # so that releasing the lock does not grant it to this process again.
+        session.renewer.closing = True  # no more renewals, and no new claims
+        # The newest claims leave first, so that a release does not admit another claim of this process.
         claim_states = _in_queues(session)[::-1]
         for claim_state in claim_states:
             if not claim_state.ended:

@@ -73,7 +73,7 @@ class StickyLease(StickyBase, Lease):
     """A lease on a lock with ``sticky=True``, an option that makes the process cache the lock between uses.
 
     Releasing the lease only puts the lock back into that cache. The process can then acquire it again without
-    contacting the server. The lock is released on the server when another client wants it.
+    contacting the engine. The lock is released on the engine when another client wants it.
     """
 
     __slots__ = ()
@@ -81,7 +81,7 @@ class StickyLease(StickyBase, Lease):
     def release(self) -> None:
         """End this use of a ``sticky=True`` lock, so that another thread of this process can acquire it.
 
-        The lock is released on the server only if other clients are waiting for it. Otherwise this process keeps it,
+        The lock is released on the engine only if other clients are waiting for it. Otherwise this process keeps it,
         which makes the next acquisition faster.
 
         A second call does nothing. Raises `LeaseLost` if the lease had already been lost.

@@ -1,6 +1,4 @@
-"""The life cycle of a blocking (non-async) client: connecting on first use, handling a fork,
-and closing at process exit.
-"""
+"""Opens and closes the session of a blocking client, also across forks and at exit."""
 
 from __future__ import annotations
 
@@ -27,7 +25,7 @@ from . import last_release, open_sessions, termination
 
 
 class ClientBase(pickling.OneInProcess):
-    """The part of a blocking client that opens and closes its connections, which all threads of the process share."""
+    """The base of the blocking `Client`."""
 
     def __init__(
         self,
@@ -44,7 +42,7 @@ class ClientBase(pickling.OneInProcess):
         self._hooks = tuple(hooks)
         self._owner = check_name(owner, "client's owner") if owner else None
         self._helper = helper
-        self._again = again  # This function recreates the client when it is unpickled in another process.
+        self._again = again  # makes an equivalent client in a process that unpickles this one
         self._lock = threading.RLock()  # reentrant: a signal handler may call in while the client is connecting
         self._live: Session | None = None
         self._inherited: list[LeaseHolder] = []
@@ -54,7 +52,7 @@ class ClientBase(pickling.OneInProcess):
 
     @property
     def capabilities(self) -> Capabilities:
-        """What this client's lock engine, such as Redis or SQLite, supports and guarantees."""
+        """What this client's engine, such as Redis or SQLite, supports and guarantees."""
         return self._engine.capabilities
 
     @property
@@ -116,12 +114,7 @@ def whoami() -> str:
 
 
 def reduce_client(engine: Capabilities, again: Callable[[], Any] | None, is_closed: bool) -> tuple[Any, ...]:
-    """Return the ``__reduce__`` value for pickling a lock client. ``again`` is a factory function, which creates an
-    equivalent client in the process that unpickles it.
-
-    ``engine`` describes the lock engine. Raise `Unsupported` if that exists only in this
-    process, as ``memory://`` does.
-    """
+    """Return the ``__reduce__`` value of a client that ``again`` makes anew. Raise `Unsupported` for ``memory://``."""
     if engine.scope == "process":
         raise Unsupported(
             "a memory:// client cannot be passed to another process, because its locks exist in this process "

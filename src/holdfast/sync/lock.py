@@ -62,11 +62,7 @@ class Lock:
         return self._acquire(self._client.session, timeout_s)
 
     def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
-        """Wait for the lock, and return its lease.
-
-        ``block`` is the object on which a ``with`` statement was entered, if any. The lease is recorded with
-        that object, so that its ``__exit__`` releases the right lease.
-        """
+        """Wait for the lock. ``block`` is the object of the ``with`` statement, whose end releases the lease."""
         spec, held = self._spec, session.held_leases
         may_hold = held.any_held()
         lease: Lease | None = held.callers_lease(spec.key) if may_hold and spec.reentrant else None
@@ -149,8 +145,8 @@ class Lock:
             return self._acquire(session, None, self)
         except BaseException:
             if held.depth(key) > depth:
-                # An exception such as KeyboardInterrupt arrived just after the lock was acquired. Python does not call
-                # `__exit__` when `__enter__` raises, so call it here to release the lock.
+                # An interrupt came just after the acquisition. Python does not call `__exit__` when `__enter__`
+                # raises.
                 self.__exit__(None, None, None)
             raise
 

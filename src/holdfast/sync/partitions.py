@@ -101,8 +101,7 @@ class Partitions:
         return drive(assigner.members(self._client.session, self._turnstile, timeout_s))
 
     def owners(self, timeout_s: float | None = None) -> dict[int, str]:
-        """Return which worker process owns each numbered part (partition) of the work. Parts that are moving
-        between workers are left out.
+        """Return which member owns each partition. Partitions that are moving between members are left out.
 
         Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
@@ -110,8 +109,8 @@ class Partitions:
         return drive(assigner.owners(self._client.session, self._turnstile, timeout_s))
 
     def assignment(self, timeout_s: float | None = None) -> Assignment:
-        """Return which worker process should own each numbered part (partition) of the work. The result also lists
-        recent reassignments, with their times and reasons.
+        """Return which member should own each partition. The result also lists recent reassignments, with their times
+        and reasons.
 
         Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
@@ -119,11 +118,10 @@ class Partitions:
         return drive(assigner.read(self._client.session, self._turnstile, timeout_s))
 
     def rebalance(self) -> Assignment:
-        """Redistribute the work among the worker processes that are running now. Return the new assignment of its
-        numbered parts (partitions) to workers.
+        """Redistribute the partitions among the members that are running now, and return the new assignment.
 
-        A worker that is restarting may have parts reserved for it; see ``grace_s`` in `join`. This call gives
-        those parts to others too.
+        A member that is restarting may have partitions reserved for it; see ``grace_s`` in `join`. This call gives
+        those to others too.
         """
         return drive(assigner.rebalance(self._client.session, self._turnstile, self._ttl_s))
 
@@ -160,52 +158,46 @@ class PartitionLease(Lease):
             return self._open().value
 
     def save(self, checkpoint: bytes) -> None:
-        """Save this worker's progress on its part of the work (its partition). A worker that takes over the part can
-        load ``checkpoint`` and resume from there.
+        """Save this member's progress on the partition. A member that takes it over can load ``checkpoint`` and resume.
 
-        Raises `StaleToken` or `LeaseLost` if another worker now owns the part. If the server does not answer, raises
-        `Unavailable` or `OutcomeUnknown`, like `OpenCell.put`.
+        Raises `StaleToken` or `LeaseLost` if another member now owns the partition. If the engine does not answer,
+        raises `Unavailable` or `OutcomeUnknown`, like `OpenCell.put`.
         """
         with self._lock:
             drive(cells.put(self._session, self._open(), checkpoint, []))
 
     def decline(self, for_s: float | None = None, why: str = "") -> None:
-        """Give up a part of the work (a partition) that this worker cannot handle, so that another worker can try it.
+        """Give up a partition that this member cannot handle, so that another member can try it.
 
-        This worker gets a different part instead. The ``on_revoked`` callback that you passed to `Partitions.join` is
-        called for the declined part.
+        This member gets a different partition instead. The ``on_revoked`` callback that you passed to `Partitions.join`
+        is called for the declined one.
 
-        ``for_s`` is for how many seconds this worker refuses the part. With None, it refuses until it leaves and joins
-        again. ``why`` is your reason, for the history in `Partitions.assignment`.
+        ``for_s`` is for how many seconds this member refuses the partition. With None, it refuses until it leaves and
+        joins again. ``why`` is your reason, for the history in `Partitions.assignment`.
 
-        If all workers decline a part, it has no owner, and a warning is logged. It is offered again after ``for_s``
-        seconds, when a new worker joins, or when you call `Partitions.rebalance`.
+        If all members decline a partition, it has no owner, and a warning is logged. It is offered again after
+        ``for_s`` seconds, when a new member joins, or when you call `Partitions.rebalance`.
         """
         drive(self._share.decline(self.partition, for_s, why))
 
     def report_load(self, load: float | None) -> None:
-        """Report the load of this part of the work (partition). The parts are then divided among worker processes by
-        load rather than by count.
+        """Report the load of this partition. The partitions are then divided among the members by load, not by count.
 
-        ``load`` may be in any unit, such as records per second, but all workers must use the same one. It
-        applies until this or a later owner reports again. None clears it. A part without a report is
-        assumed to have the average load.
+        ``load`` may be in any unit, such as records per second, but all members must use the same one. It applies until
+        this or a later owner reports again. None clears it. A partition without a report is assumed to have the average
+        load.
 
-        The call returns at once. The latest report is sent to the server every few seconds, provided that this
-        worker still owns the part.
+        The call returns at once. The latest report is sent to the engine every few seconds, provided that this member
+        still owns the partition.
 
-        Raises `Misuse` if ``load`` is negative or not finite. Raises `Unsupported` if there are too many parts for the
-        server to store their loads.
+        Raises `Misuse` if ``load`` is negative or not finite. Raises `Unsupported` if there are too many partitions for
+        the engine to store their loads.
         """
         self._session.refuse_fork()
         self._share.report_load(self.partition, self._claim_state, load)
 
     def _open(self) -> cells.CellOpening:
-        """Return a handle for reading and writing this partition's checkpoint, the progress that its
-        owner saves on the server.
-
-        Only the first call contacts the server.
-        """
+        """Return the opening of the checkpoint's cell. Only the first call sends a request."""
         self._session.refuse_fork()
         if self._opened is None:
             self._opened = drive(
@@ -215,8 +207,7 @@ class PartitionLease(Lease):
 
 
 class Share(StaysInProcess):
-    """The partitions that one worker process currently owns. A partition is one numbered piece of the work,
-    such as one shard of a queue.
+    """The partitions that one member currently owns.
 
     `Partitions.join` returns this object. Leaving a ``with`` block on it releases the partitions.
     """
@@ -235,23 +226,19 @@ class Share(StaysInProcess):
 
     @property
     def member_id(self) -> str:
-        """This process's id among the workers that share the work, as listed by `Partitions.members`. It is an empty
-        string while this process is not one of them.
-        """
+        """This process's id in `Partitions.members`. It is an empty string while this process is not a member."""
         return self._share.member_id
 
     def wait_change(self, timeout_s: float | None = None) -> bool:
-        """Wait until this worker gains or loses a partition, such as a shard of a queue, and return True. Return False
-        if ``timeout_s`` seconds pass first.
-        """
+        """Wait until this member gains or loses a partition, and return True. Return False after ``timeout_s``."""
         return drive(self._share.wait_change(self._until(timeout_s)))
 
     def events(self, timeout_s: float | None = None) -> Iterator[PartitionEvent[PartitionLease]]:
-        """Yield an event each time this worker gains a part of the work (ASSIGNED), or must give one up (REVOKED). The
-        first events report the parts that it already owns.
+        """Yield an event each time this member gains a partition (ASSIGNED), or must give one up (REVOKED). The first
+        events report the partitions that it already owns.
 
-        After a REVOKED event, stop working on that part before you ask for the next event. Asking hands
-        the part to its new owner.
+        After a REVOKED event, stop working on that partition before you ask for the next event. Asking hands the
+        partition to its new owner.
 
         The iterator ends after `leave`, or after ``timeout_s`` seconds without an event. You can use it instead of
         passing callbacks to `Partitions.join`.
@@ -261,15 +248,15 @@ class Share(StaysInProcess):
             yield event
 
     def change_weight(self, weight: int) -> None:
-        """Change how much of the work this process gets, relative to the other workers. For example, weight 2 gets
+        """Change how much of the work this process gets, relative to the other members. For example, weight 2 gets
         twice as much as weight 1.
 
-        ``weight`` replaces the value given to `Partitions.join`. Call this if the workers are unevenly loaded.
+        ``weight`` replaces the value given to `Partitions.join`. Call this if the members are unevenly loaded.
         """
         drive(self._share.change_weight(weight))
 
     def leave(self) -> None:
-        """Stop being a worker, and give up all parts of the work (partitions) that this process owns.
+        """Stop being a member, and give up all partitions that this process owns.
 
         If you passed an ``on_revoked`` callback to `Partitions.join`, this waits until all its calls have returned.
         """

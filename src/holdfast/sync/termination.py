@@ -27,11 +27,7 @@ _signal: Any = import_module("_signal")
 
 
 class ReleasingDefault(int):
-    """A SIGTERM handler that releases all leases, and then lets the signal terminate the process.
-
-    To other code it looks like the default handler: it compares equal to `signal.SIG_DFL`, and `signal.getsignal` and
-    `signal.signal` report it as `signal.SIG_DFL`.
-    """
+    """The handler. It compares equal to `signal.SIG_DFL`, and the module `signal` reports it as that."""
 
     __slots__ = ()
 
@@ -52,8 +48,7 @@ class ReleasingDefault(int):
             os._exit(128 + signum)  # something has handled the signal meanwhile, but the leases are gone
 
     def __del__(self) -> None:
-        # This object is holdfast's SIGTERM handler, so Python frees it when the application installs a handler of its
-        # own. Watch that new handler, and reinstall holdfast's once it is removed.
+        # Python frees this object when the application installs a handler of its own.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
@@ -68,11 +63,7 @@ def watch(engine: Capabilities) -> None:
 
 
 def _install(_: object = None) -> None:
-    """Install a SIGTERM handler that releases this process's locks before it exits.
-
-    If the program has its own handler, leave it in place and keep a weak reference to it. When that handler is removed
-    and freed, `weakref` calls this function again, passing the unused argument.
-    """
+    """Install the handler, or `_follow` the program's own. `weakref` passes the unused argument."""
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
     # Process 1, such as a container's main process, needs no handler, because SIGTERM does not terminate it by default.
@@ -87,16 +78,12 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Watch the application's own SIGTERM ``handler`` through a weak reference. Once it is removed, install holdfast's
-    handler, which releases this process's locks.
+    """Install holdfast's handler once the application's is removed, which a weak reference usually reveals.
 
-    For example, uvicorn removes its handler at shutdown, and then sends itself SIGTERM. Without holdfast's handler, the
-    process would die holding its locks.
+    For example, uvicorn removes its handler at shutdown, and then sends itself SIGTERM.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
-        # Python does not announce that a signal handler was removed. But a removed handler is usually
-        # garbage-collected, and a weak reference can detect that.
         with contextlib.suppress(TypeError):  # some built-in callables do not support weak references
             _followed = weakref.ref(handler, _install)
 

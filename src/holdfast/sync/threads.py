@@ -1,8 +1,4 @@
-"""Helpers for the blocking API: a mutex that serializes calls to an object, and a check of
-functions that a lock decorates.
-
-`aio.tasks` has helpers with the same names for the asyncio API.
-"""
+"""What only the blocking API needs. `aio.tasks` has helpers with the same names for the asyncio API."""
 
 from __future__ import annotations
 
@@ -49,7 +45,7 @@ class OneCallAtATime:
 
 
 def new_lock(_: Session) -> OneCallAtATime:
-    """Return a mutex that serializes calls to one object from several threads. The session argument is unused."""
+    """Return a mutex that serializes the calls to one object."""
     return OneCallAtATime()
 
 

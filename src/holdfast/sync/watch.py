@@ -16,11 +16,7 @@ T = TypeVar("T")
 
 
 def follow(session: Session, watch: ChangeSource[T], timeout_s: float | None) -> Iterator[T]:
-    """Yield the current state of whatever ``watch`` observes, such as an election, and then the
-    new state after each change.
-
-    The iterator ends when nothing has changed for ``timeout_s`` seconds.
-    """
+    """Yield the state of ``watch``, and again after each change. End when nothing has changed for ``timeout_s``."""
     check_timeout(timeout_s)
     try:
         while found := drive(watch.next_change(NEVER_S if timeout_s is None else session.runtime.now() + timeout_s)):

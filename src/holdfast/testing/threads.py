@@ -127,8 +127,8 @@ class Clock:
     def joining(self) -> Generator[FakeThreadMailbox]:
         """Let the clock advance while the block joins a worker thread.
 
-        The caller counts as idle only while the yielded mailbox is empty. So the worker must call
-        ``begin_wait()`` when it starts, and ``post()`` when it ends.
+        The caller counts as idle only while the yielded mailbox is empty. So the worker must call ``begin_wait()`` when
+        it starts, and ``post()`` when it ends.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))

@@ -1,7 +1,6 @@
 """Group membership: processes join a named group, and anyone can list the members that are alive.
 
-A group is implemented as a lock that any number of clients can hold at once. Each member holds a lease
-on it that uses no permits.
+A group is a turnstile whose claims have the weight 0.
 
 A member that crashes stays listed until its lease expires. So the list is good enough for routing requests or spreading
 work. If a resource must have only one owner, protect it with a separate lock.
@@ -29,10 +28,7 @@ log = get_logger("holdfast.group")
 
 
 def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
-    """Return the shared lock that represents the process group ``name``. Processes join the group by holding that lock.
-
-    Raises `Unsupported` if the server does not support groups.
-    """
+    """Return the turnstile of a group. Raises `Unsupported` if the engine has no groups."""
     if not engine.groups:
         raise Unsupported(
             f"the {engine.engine} engine has no groups (lists of live processes); use an engine that supports them"
@@ -43,22 +39,17 @@ def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
 def new_member(
     session: Session, turnstile: Turnstile, payload: bytes, ttl_s: float | None, mailbox: Mailbox | None = None
 ) -> ClaimState:
-    """Create the object that tracks this process's membership in a group of processes. Nothing
-    is sent to the server yet.
-
-    ``turnstile`` identifies the group. To join it, pass the result to `join`.
-    """
+    """Return the state of a new member's claim, for `join`. Nothing is sent yet."""
     check_payload(payload)
     ttl_s = ttl_of(session.engine.capabilities, ttl_s)
     return session.new_claim_state(turnstile, 0, ttl_s, payload=payload, mailbox=mailbox)
 
 
 async def join(session: Session, claim_state: ClaimState) -> None:
-    """Join a group of processes, and wait for the server's confirmation."""
+    """Join a group, and wait for the engine's confirmation."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # The server grants every new group member a lease at once. We get here only if that lease expired before
-            # the reply reached us, so join again.
+            # The lease expired before the reply arrived.
             pass
         session.mark_held(claim_state)
     except BaseException:
@@ -67,17 +58,12 @@ async def join(session: Session, claim_state: ClaimState) -> None:
 
 
 async def members(session: Session, turnstile: Turnstile, timeout_s: float | None) -> list[Member]:
-    """Return the processes that belong to a group, in the order in which they joined. ``turnstile``
-    identifies the group on the server.
-    """
+    """Return the members, in the order in which they joined."""
     return (await _look(session, turnstile, deadline(session.runtime, timeout_s)))[0]
 
 
 def watch(session: Session, turnstile: Turnstile) -> Watch[list[Member]]:
-    """Return a `Watch` that yields a group's list of members, first immediately and then after each change.
-
-    ``turnstile`` identifies the group.
-    """
+    """Return a watch that yields the members now, and after each change."""
     return Watch(session, turnstile, functools.partial(_look, session, turnstile))
 
 
@@ -93,22 +79,19 @@ async def _claims(session: Session, turnstile: Turnstile, give_up_at: float = NE
 
 
 class HealthCheck:
-    """A monitor that detects failed processes in a group, by polling the group's member list."""
+    """Detects the failed members of a group, by polling it."""
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # We detect failed processes by watching their lease renewals. That is impossible on servers like ZooKeeper,
-        # where one session timeout (`ttl_s`) covers all of a client's leases.
+        # An engine that ties leases to sessions, such as ZooKeeper, shows no renewals.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)
 
     @property
     def view(self) -> GroupView:
-        """The processes in the monitored group and whether each seems alive, as of the last time that this
-        monitor polled the server.
-        """
+        """The members and their health at the last look."""
         return self._roster.view
 
     async def _list(self) -> tuple[GroupView, float]:
@@ -117,13 +100,11 @@ class HealthCheck:
         return self._roster.view, self._roster.check_in_s
 
     def _on_events(self, events: list[MemberEvent]) -> None:
-        """React to group members that have joined, left or failed. This is a hook for subclasses,
-        and does nothing by default.
-        """
+        """Do nothing. Subclasses react to the events here."""
 
 
 class MemberEvents(HealthCheck):
-    """A stream of events, each of which reports that a process has joined a group, left it, or failed."""
+    """The events of a group's members, as a `ChangeSource`."""
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         super().__init__(session, turnstile, threshold)
@@ -133,30 +114,21 @@ class MemberEvents(HealthCheck):
         self._events.extend(events)
 
     async def next_change(self, until: float) -> tuple[MemberEvent] | None:
-        """Wait until a process joins the group, leaves it or fails. Return None if nothing happens
-        by the deadline ``until``.
-
-        The event is returned as ``(event,)``, to match the interface of `Watch.next_change`.
-        """
+        """Return the next event as ``(event,)``, or None if none comes by ``until``."""
         while not self._events:
             if await self._watch.next_change(until) is None:
                 return None
         return (self._events.popleft(),)
 
     async def stop(self) -> None:
-        """Stop watching the group for members that join, leave or fail."""
         await self._watch.stop()
 
 
 class BackgroundHealthCheck(HealthCheck):
-    """A background monitor that polls a group of processes, and detects members whose heartbeats have stopped."""
+    """A health check that polls in the background."""
 
     async def begin(self) -> None:
-        """Start monitoring which processes in a group are alive. Fetch the list of processes once, then keep
-        polling it in the background.
-
-        Raises `Unavailable` if the first fetch fails.
-        """
+        """Look once, and go on in the background. Raises `Unavailable` if that first look fails."""
         try:
             await self._watch.next_change(self._session.runtime.now())
             self._session.runtime.spawn(self._keep(), "holdfast-health")
@@ -165,7 +137,6 @@ class BackgroundHealthCheck(HealthCheck):
             raise
 
     def end(self) -> None:
-        """Stop the background polling of the group's member list."""
         self._watch.end()
 
     async def _keep(self) -> None:
@@ -187,10 +158,10 @@ class BackgroundHealthCheck(HealthCheck):
 
 
 class HealthBase(StaysInProcess):
-    """A view of which processes in a group are alive. It is updated in the background until it is
-    closed or garbage-collected.
+    """A view of which processes in a group are alive. It is updated in the background until it is closed or
+    garbage-collected.
 
-    The methods are thread-safe and do no I/O: they answer from the last reply of the server.
+    The methods are thread-safe and do no I/O: they answer from the engine's last reply.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
@@ -211,8 +182,9 @@ class HealthBase(StaysInProcess):
         return self._view.alive
 
     def suspects(self) -> tuple[Member, ...]:
-        """Return the members of the group without a recent heartbeat, which have probably failed."""
-        # These members still belong to the group, because their leases have not expired yet.
+        """Return the members without a recent heartbeat. They have probably failed, but their leases have not
+        expired.
+        """
         return self._view.suspects
 
     def state_of(self, member: Member | str) -> MemberHealth:
@@ -230,8 +202,8 @@ class HealthBase(StaysInProcess):
 
     @property
     def age_s(self) -> float:
-        """How many seconds ago the group's member list was last fetched. This keeps growing while
-        the server is unreachable.
+        """How many seconds ago the group's member list was last fetched. This keeps growing while the engine is
+        unreachable.
         """
         return self._session.runtime.now() - self._view.looked_at
 
@@ -245,7 +217,7 @@ class HealthBase(StaysInProcess):
         return self._check.view
 
     def close(self) -> None:
-        """Stop polling the server for which processes are alive. The last known state can still be read."""
+        """Stop polling the engine for which processes are alive. The last known state can still be read."""
         self._check.end()
 
     def __repr__(self) -> str:

@@ -17,23 +17,13 @@ from .failure_detector import MAX_PHI, HeartbeatHistory
 MemberHealth = Literal["ALIVE", "SUSPECT", "GONE"]
 
 LOOKS_PER_HEARTBEAT = 2
-"""How many times per heartbeat interval to poll a group's member list, so that no heartbeat is missed. The member with
-the fastest heartbeat sets the interval.
-"""
+"""How often a group is polled in the shortest heartbeat interval of its members, so that none is missed."""
 
 MAX_LOOKS_PER_HEARTBEAT = 16
-"""The maximum number of times per heartbeat interval to poll a group's member list.
-
-An extra poll is made whenever a member's heartbeat is about to become overdue. This limit keeps the polling rate down
-when many members are late.
-"""
+"""The limit with the extra looks for heartbeats that are about to be overdue, when many members are late."""
 
 EXPIRED_SHARE = 0.1
-"""The margin for deciding whether a vanished group member left or died, as a fraction of its lease's TTL.
-
-A member that vanishes with less time than this left on its lease probably let the lease expire. The margin is needed
-because the expiry time is only an estimate.
-"""
+"""A member that vanishes with less than this share of its TTL left has probably expired. Its end is only estimated."""
 
 
 class Member(NamedTuple):
@@ -73,9 +63,7 @@ class GroupView:
     health: Mapping[str, tuple[MemberHealth, float]] = field(
         default_factory=dict[str, tuple[MemberHealth, float]], compare=False
     )
-    """Maps each group member's id to its health and its suspicion level (phi). That level rises the longer the
-    member sends no heartbeat.
-    """
+    """Each member's health and phi, by its id."""
 
     def state_of(self, member: Member | str) -> MemberHealth:
         """Return whether a member of the group is ALIVE, SUSPECT (without a recent heartbeat) or GONE."""
@@ -110,25 +98,16 @@ class Roster:
     """The members of a group, and which of them are alive."""
 
     def __init__(self, threshold: float, shows_renewals: bool) -> None:
-        """Create an empty list of processes, to track which of them still renew their leases and so seem alive.
-
-        The higher ``threshold`` is, the later a silent process is suspected of having failed; see `FailureDetector`.
-
-        Pass ``shows_renewals=False`` if the server does not report renewals. Every listed process then counts as alive.
-        """
+        """Without ``shows_renewals``, every listed member counts as alive."""
         self.view = GroupView()
         self.check_in_s = NEVER_S
-        """How many seconds to wait before fetching the group's member list again. A longer wait could miss a heartbeat,
-        or delay the detection of a failure.
-        """
+        """When to look again. A longer wait could miss a heartbeat, or delay the detection of a failure."""
         self._threshold = threshold
         self._shows_renewals = shows_renewals
         self._known: dict[str, _KnownMember] = {}
 
     def update(self, claims: Iterable[ClaimView], now: float) -> list[MemberEvent]:
-        """Update the known members of the group from ``claims``, a fresh listing with one entry per member. Return an
-        event for each member that has joined, left, or changed its health since the previous listing.
-        """
+        """Take in a listing, and return an event for each member that has joined, left or changed its health."""
         claims = list(claims)
         present = {claim.id for claim in claims}
         events = [self._gone(self._known.pop(id), now) for id in [id for id in self._known if id not in present]]

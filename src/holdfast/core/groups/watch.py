@@ -1,7 +1,6 @@
-"""Classes that follow changes of shared state on the server, such as a group's members or an election's leader.
+"""Follows changes of shared state, such as a group's members or an election's leader.
 
-A notification from the server only prompts the client to read the state again. The client also polls. So if a
-notification is lost, the change is noticed later, but it is not missed.
+A signal only prompts the client to read the state again. The client also polls, so a lost signal only costs time.
 """
 
 from __future__ import annotations
@@ -21,29 +20,22 @@ T = TypeVar("T")
 log = get_logger("holdfast.watch")
 
 LOOK_S = 5.0
-"""The maximum number of seconds between two polls of watched data, such as a group's member list. Polling catches
-changes whose notification was lost.
-"""
+"""The longest time between two looks."""
 
 
 def check_in_s(runtime: Runtime, end_s: float) -> float:
-    # Add random jitter, so that clients do not all poll the server at the same moment.
+    # The jitter keeps clients from polling at the same moment.
     return max(0.02, min(LOOK_S, end_s + 0.005)) + runtime.random() * 0.02
 
 
 class ReadState(Protocol[T_co]):
-    """The type of a callback that reads some shared state from the server, for example who leads an election."""
-
-    # The callback returns the state, and how many seconds to wait at most before reading it again. Some changes, such
-    # as the expiry of a leader's lease, send no notification.
+    """Reads the state, and also returns when to read it again at the latest: an expiry sends no signal."""
 
     async def __call__(self) -> tuple[T_co, float]: ...
 
 
 class ChangeSource(Protocol[T_co]):
-    """The interface of objects that watch some shared state, such as who leads an election. Each call of `next_change`
-    waits for the next change of that state.
-    """
+    """Something whose changes can be awaited one by one."""
 
     async def next_change(self, until: float) -> tuple[T_co] | None: ...
 
@@ -51,11 +43,9 @@ class ChangeSource(Protocol[T_co]):
 
 
 class Watch(Generic[T]):
-    """A watcher that reports changes of some state on the server, such as who leads an election. It may skip
-    intermediate states, but always reports the latest.
+    """Reports the changes of what ``read`` returns. It may skip states, but always reports the latest.
 
-    It fetches the state by calling ``read`` about every 5 seconds. It also does so whenever a client joins or leaves
-    the election or group that ``turnstile`` identifies.
+    It reads about every `LOOK_S`, and whenever a claim enters or leaves ``turnstile``.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T]) -> None:
@@ -70,10 +60,7 @@ class Watch(Generic[T]):
         self._last: T | None = None
 
     async def look(self) -> T:
-        """Fetch and return the value that this watcher follows, for example the current leader of an election.
-
-        Raises `Unavailable` if the server cannot be reached, and `Misuse` once the client is closed.
-        """
+        """Read and return the state. Raises `Unavailable`, or `Misuse` once the client is closed."""
         self._session.refuse_closed()
         if not self._watching and self._turnstile.announces:
             await self._session.watch(self._turnstile, self.mailbox)
@@ -84,14 +71,9 @@ class Watch(Generic[T]):
         return found
 
     async def next_change(self, until: float = NEVER_S) -> tuple[T] | None:
-        """Wait until the value that this watcher follows, such as an election's leader, changes. The
-        first call returns at once.
+        """Return the next state as ``(value,)``, or None at ``until`` or after `end`. The first call returns at once.
 
-        Return ``(value,)``, since the value itself may be None. Return None if the deadline ``until``
-        passes, or if `end` is called.
-
-        If the server is unreachable, retry until the deadline, and then raise `Unavailable`. Permanent
-        errors are raised immediately.
+        If the engine is unreachable, retry until then, and raise `Unavailable`. Permanent errors are raised at once.
         """
         runtime = self._session.runtime
         last_error: HoldfastError | None = None
@@ -126,9 +108,7 @@ class Watch(Generic[T]):
         )
 
     async def _wait(self, until: float) -> bool:
-        """Wait for a change notification from the server, and return True. Return False if the
-        deadline ``until`` passes first.
-        """
+        """Wait for a signal, and return False if ``until`` passes first."""
         runtime = self._session.runtime
         if await runtime.wait_signal(self.mailbox, until) is None:
             return False
@@ -138,7 +118,6 @@ class Watch(Generic[T]):
 
     @property
     def has_ended(self) -> bool:
-        """Whether this watch has been asked to stop reporting changes."""
         return self._ended
 
     def end(self) -> None:
@@ -147,7 +126,7 @@ class Watch(Generic[T]):
         self.mailbox.post(Signal(model.NUDGE))
 
     async def stop(self) -> None:
-        """Unsubscribe from the server's change notifications, for example about who leads an election."""
+        """Unsubscribe from the turnstile's signals."""
         if self._watching:
             self._watching = False
             await self._session.unwatch(self._turnstile, self.mailbox)

@@ -20,18 +20,15 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
-    """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
-    # Callers must wrap the result in a `Lease` before they ask the server for the lock. If Ctrl-C interrupts the
-    # request, the `Lease`'s finalizer releases any lock that was granted.
+    """Return the state of a new claim. Nothing is sent yet.
+
+    Wrap it in a `Lease` before sending. If Ctrl-C interrupts the request, that object's finalizer releases the claim.
+    """
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
 async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy, timeout_s: float | None) -> None:
-    """Wait until this client holds a lock. If that fails, withdraw the request for the lock.
-
-    ``claim_state`` is that request. ``strategy`` decides how to wait, for example by queueing or by polling. Raises
-    `AcquireTimeout`, `Unavailable` or `Misuse`.
-    """
+    """Wait until the claim is admitted, or withdraw it and raise `AcquireTimeout`, `Unavailable` or `Misuse`."""
     give_up_at = NEVER_S if timeout_s is None else deadline(session.runtime, timeout_s)
     try:
         await strategy.take(session, claim_state, give_up_at)
@@ -43,8 +40,7 @@ async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy,
                 raise timeout_of(claim_state)
             await strategy.take(session, claim_state, give_up_at)
     except HoldfastError:
-        # Acquiring failed, so remove this client from the lock's queue. Try only once, to avoid delaying the caller
-        # further; any retries happen in the background.
+        # The leave is tried once, so as not to delay the caller, and then in the background.
         await session.undo(claim_state, 0.0)
         raise
     except BaseException:
@@ -67,8 +63,7 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
         claim_state.handle = None
         claim_state.report("refused")
         if claim_state.first_sent is not None:
-            # The lock was refused, but an earlier copy of the request may still be in transit and acquire it later.
-            # Send a release to cancel that copy.
+            # An earlier copy of the request may still be in transit, and be admitted later.
             await session.undo(claim_state, 0.0)
         return False
     session.mark_held(claim_state)
@@ -76,10 +71,7 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Record that the caller has finished with the lock ``spec``. Raises `Misuse` if it does not hold the lock.
-
-    Return the lock's lease, and whether the caller must now release it on the server.
-    """
+    """Return the caller's lease, and whether it must be released now. Raises `Misuse` if the caller has none."""
     try:
         return session.held_leases.pop(spec.key, block)
     except KeyError:
@@ -125,10 +117,8 @@ class _CertainTimeout(Misuse, AcquireTimeout):
 
 
 class _ReadAgain:
-    """A strategy for acquiring a read lock that the calling thread or task already holds.
-
-    The strategy tries once, and succeeds if no writer is waiting. Otherwise it raises `Misuse`, because the caller and
-    the writer would wait for each other.
+    """The strategy for a read lock that the caller holds already. It tries once, since a waiting writer would
+    deadlock.
     """
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
@@ -157,13 +147,7 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
 
 
 def hand_out(lease: L) -> L:
-    """Prepare a lock's ``lease`` to be returned to the application, and return it.
-
-    During ``acquire()``, a finalizer on the lease releases the lock in case the call is interrupted. This function
-    disables the finalizer, so garbage collection no longer releases the lock.
-    """
-    # `handle` is a weak reference to `lease`, with a callback that releases the lock when `lease` is garbage-collected.
-    # Discarding the reference cancels that callback.
+    """Disarm the finalizer that releases ``lease`` after an interrupted ``acquire()``, and return the lease."""
     lease._claim_state.handle = None  # pyright: ignore[reportPrivateUsage]
     return lease
 

@@ -24,35 +24,26 @@ _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEY
 
 
 class CalledFunction(NamedTuple):
-    """A function that is decorated with a lock, together with its signature. The signature lets us look up a call's
-    arguments by name, to fill in a lock name such as ``invoice:{invoice_id}``.
-
-    ``args`` and ``keywords`` are arguments that were already bound, as by `functools.partial`.
-    """
+    """A decorated function, its signature, and the arguments that are already bound, as by `functools.partial`."""
 
     function: Callable[..., Any]
     signature: inspect.Signature
     args: tuple[Any, ...]
     keywords: dict[str, Any]
     is_wrapped: bool
-    """Whether another decorator sits between the lock decorator and ``function``. Such a decorator may supply arguments
-    that the caller did not pass.
-    """
+    """Whether another decorator sits below the lock's, and may supply arguments that the caller did not pass."""
 
     def has(self, names: set[str]) -> bool:
-        """Return whether the decorated function has a parameter for each name in ``names``."""
         return names <= {name for name, one in self.signature.parameters.items() if one.kind in _NAMED}
 
     @property
     def extra(self) -> str:
-        """The name of the decorated function's ``**kwargs`` parameter, or an empty string if it has none."""
+        """The name of the function's ``**kwargs``, or ""."""
         kinds = {one.kind: name for name, one in self.signature.parameters.items()}
         return kinds.get(inspect.Parameter.VAR_KEYWORD, "")
 
     def arguments(self, args: tuple[Any, ...], keywords: dict[str, Any]) -> dict[str, Any]:
-        """Return a dict that maps each parameter of the decorated function to its value in a call with ``args`` and
-        ``keywords``. Default values are included.
-        """
+        """Return the value of each parameter in a call, with the defaults."""
         args, keywords = (*self.args, *args), {**self.keywords, **keywords}
         try:
             bound = self.signature.bind(*args, **keywords)
@@ -70,9 +61,7 @@ def is_method_object(function: object) -> bool:
 
 
 def decorate_inside(decorator: Callable[..., Any], method: Any) -> Any:
-    """Apply ``decorator`` to the function inside ``method``, a `classmethod` or `staticmethod` object, and return the
-    result wrapped in the same way.
-    """
+    """Apply ``decorator`` to the function inside a `classmethod` or `staticmethod`."""
     return type(method)(decorator(method.__func__))
 
 

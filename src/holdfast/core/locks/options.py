@@ -39,7 +39,7 @@ class LockOptions(CommonLockOptions, total=False):
     """The options of ``lock()``, ``rwlock()`` and ``semaphore()``.
 
     - ``timeout_s``: how long ``with``, ``acquire()`` and a decorated function wait for the lock. None waits for ever.
-    - ``ttl_s``: the length of the lease in seconds, 15 by default. If the holder dies or loses contact with the server,
+    - ``ttl_s``: the length of the lease in seconds, 15 by default. If the holder dies or loses contact with the engine,
       it keeps the lock for up to this long.
     - ``renew``: renew the lease in the background, three times per ``ttl_s``. With ``renew=False``, the lease ends
       ``ttl_s`` seconds after it was acquired.
@@ -51,7 +51,7 @@ class LockOptions(CommonLockOptions, total=False):
     - ``on_unsure``: what `Lease.ensure_held` does after a failed renewal. ``"raise"`` makes it raise at once.
       ``"pass"`` lets the check pass until the lease has expired.
     - ``cancel_on_lost``: (asyncio and trio) cancel the body of ``async with`` if the lease is lost. True by default.
-    - ``sticky``: (``lock()`` only) keep holding the lock on the server after you release it, until another client wants
+    - ``sticky``: (``lock()`` only) keep holding the lock after you release it, until another client wants
       it. This client can then acquire it again without a round trip. All these acquisitions share one fencing token, so
       the token cannot protect an external resource such as your database.
     - ``batch_s``: (with ``sticky``) for how many seconds this client may keep reusing the lock while another
@@ -64,7 +64,7 @@ class LockOptions(CommonLockOptions, total=False):
 
 @dataclass(frozen=True, slots=True)
 class LockSpec:
-    """The settings of a lock, such as its name and its options."""
+    """A lock's name and checked options."""
 
     turnstile: Turnstile
     weight: int = 1
@@ -82,18 +82,14 @@ class LockSpec:
     payload: bytes = b""
 
     key: str = field(init=False, default="", compare=False)
-    """The dict key for this lock in the client's record of which thread or task holds which locks."""
+    """The lock's key in `HeldLeases`."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "key", f"{self.weight} {self.turnstile.address}")
 
     @property
     def other_side(self) -> str:
-        """For a read lock, the ``key`` attribute of the matching write lock, and vice versa. For other kinds
-        of locks, an empty string.
-
-        It is used to detect a thread or task that would deadlock by asking for one side while it holds the other.
-        """
+        """The ``key`` of the other side of a read-write lock, or "" for other locks."""
         if self.turnstile.kind != "rwlock":
             return ""
         return f"{1 if self.weight == UNBOUNDED else UNBOUNDED} {self.turnstile.address}"
@@ -104,33 +100,23 @@ class LockSpec:
 
 
 def mutex(engine: Capabilities, name: str, options: dict[str, Any]) -> LockSpec:
-    """Validate the name and the options of an exclusive lock, and return them as a `LockSpec`."""
     return _checked(engine, Turnstile("lock", check_name(name), 1), 1, options)
 
 
 @lru_cache(maxsize=1024)
 def plain_mutex(engine: Capabilities, name: str) -> LockSpec:
-    """Return the `LockSpec` (validated options) of an exclusive lock called ``name``, with all
-    options at their defaults.
-    """
     return mutex(engine, name, {})
 
 
 def reader(engine: Capabilities, name: str, options: dict[str, Any]) -> LockSpec:
-    """Validate ``options``, and return the `LockSpec` for acquiring the read-write lock ``name`` as a reader."""
     return _checked(engine, Turnstile("rwlock", check_name(name), UNBOUNDED), 1, options)
 
 
 def writer(engine: Capabilities, name: str, options: dict[str, Any]) -> LockSpec:
-    """Check ``options``, and return the `LockSpec` for acquiring the read-write lock ``name`` as a writer."""
     return _checked(engine, Turnstile("rwlock", check_name(name), UNBOUNDED), UNBOUNDED, options)
 
 
 def semaphore(engine: Capabilities, name: str, permits: int, weight: int, options: dict[str, Any]) -> LockSpec:
-    """Validate the arguments for a semaphore, and return them as a `LockSpec`.
-
-    ``permits`` is the semaphore's size, and ``weight`` is the number of permits that each acquisition takes.
-    """
     if not isinstance(permits, int) or not 1 <= permits < UNBOUNDED:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"permits must be a whole number from 1 to {UNBOUNDED - 1}, not {shown(permits)}")
     if not isinstance(weight, int) or not 1 <= weight <= permits:  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -178,10 +164,7 @@ OTHER_NAMES = {
 
 
 def refuse_unknown_options(options: dict[str, Any]) -> None:
-    """Raise TypeError if ``options`` contains an unknown lock option.
-
-    If the name is one that other lock libraries use, the error suggests holdfast's equivalent.
-    """
+    """Raise TypeError for an unknown option. For a name that other libraries use, it suggests holdfast's."""
     known = LockOptions.__annotations__
     for name in options:
         if name in OTHER_NAMES:
@@ -191,10 +174,7 @@ def refuse_unknown_options(options: dict[str, Any]) -> None:
 
 
 def refuse_acquire_options(options: Mapping[str, Any]) -> None:
-    """Raise TypeError if ``acquire()`` was given any extra ``options``, since it accepts only ``timeout_s``.
-
-    The error message tells the user what to write instead.
-    """
+    """Raise TypeError, with what to write instead, for any option of ``acquire()`` but ``timeout_s``."""
     for name in options:
         instead = OTHER_NAMES.get(name) or (
             f"hf.lock(name, {name}=…)" if name in LockOptions.__annotations__ else "timeout_s"
@@ -203,10 +183,7 @@ def refuse_acquire_options(options: Mapping[str, Any]) -> None:
 
 
 def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
-    """Return the lease length to use, in seconds: ``ttl_s``, or the default if ``ttl_s`` is None.
-
-    Raises `Misuse` if the lock engine does not support that length.
-    """
+    """Return ``ttl_s``, or the engine's default for None. Raises `Misuse` if the engine does not support it."""
     if ttl_s is None:
         return engine.ttl_s or DEFAULT_TTL_S
     check_ttl(engine, ttl_s)
@@ -214,8 +191,7 @@ def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
 
 
 def check_ttl(engine: Capabilities, ttl_s: float, option: str = "ttl_s") -> None:
-    """Raise `Misuse` unless the lease length ``ttl_s`` is between the engine's minimum and one year."""
-    # `option` is the name by which the error message refers to the setting.
+    """Raise `Misuse`, which names ``option``, unless ``ttl_s`` is between the engine's minimum and one year."""
     if not _is_number(ttl_s) or not engine.min_ttl_s <= ttl_s <= 86_400 * 366:
         raise Misuse(
             f"{option} must be {engine.min_ttl_s:g} seconds or more on {engine.engine} (and at most a year), not "
@@ -230,23 +206,17 @@ def check_timeout(timeout_s: float | None) -> None:
 
 
 def deadline(runtime: Runtime, timeout_s: float | None) -> float:
-    """Convert a timeout to a deadline, ``timeout_s`` seconds from now.
-
-    Return infinity if ``timeout_s`` is None. Raises `Misuse` if it is negative or not a number.
-    """
+    """Return the time after ``timeout_s``, or infinity for None. Raises `Misuse` for a bad timeout."""
     check_timeout(timeout_s)
     return NEVER_S if timeout_s is None else runtime.now() + timeout_s
 
 
 def timeout_until(runtime: Runtime, give_up_at: float) -> float | None:
-    """Convert the deadline ``give_up_at`` to a timeout in seconds from now. Return None if the deadline is infinite."""
     return None if give_up_at == NEVER_S else max(0.0, give_up_at - runtime.now())
 
 
 def check_patience(patience_s: float) -> float:
-    """Return ``patience_s``, the number of seconds for which a client retries a failed request. Raise `Misuse` unless
-    it is a positive, finite number.
-    """
+    """Return ``patience_s``. Raises `Misuse` unless it is a positive, finite number."""
     if not (_is_number(patience_s) and 0 < patience_s < math.inf):
         raise Misuse(
             f"patience_s must be above 0 seconds and finite, not {shown(patience_s)}; it sets how long a "

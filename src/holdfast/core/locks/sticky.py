@@ -1,13 +1,8 @@
-"""Implements sticky locks. When the application releases a sticky lock, the client keeps holding the lease on the
-server. The next acquisition then needs no round trip.
+"""Sticky locks: the client keeps the lease after a release, so that the next acquisition needs no round trip.
 
-A client keeps at most one lease per lock. Its threads or tasks use that lease one at a time, first come, first served.
-Each acquisition gets its own Python object to represent the shared lease. If the client has no lease, the next
-acquisition gets one from the server.
-
-Once another client wants the lock, this client may keep reusing the lease for ``batch_s`` seconds, 0 by default. It
-then releases the lease as soon as the thread or task that is using it has finished. If the lease is lost, that thread
-or task loses the lock, and the next one gets a new lease.
+A client keeps at most one lease per lock. Its threads or tasks use it one at a time, first come, first served, each
+through a lease object of its own. Once another client wants the lock, this client may go on for ``batch_s``, and then
+releases it after the present use. If the lease is lost, its user loses the lock, and the next one gets a new lease.
 """
 
 from __future__ import annotations
@@ -32,9 +27,7 @@ released."""
 
 
 class StickyLeases:
-    """A client's sticky leases: leases that it keeps after the user has released the lock, so that it can acquire the
-    same lock again without I/O.
-    """
+    """The kept leases of one client."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -42,11 +35,9 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire the lock that ``spec`` describes by reusing a cached lease, without contacting the server.
-        Return whether that worked.
+        """Give ``use`` the kept lease without I/O, and return whether that worked.
 
-        ``use`` is the record of this acquisition, and receives the lease. Reuse fails if the lease is missing, busy,
-        about to expire, due to be released for another client, or was acquired with other options.
+        It fails if the lease is missing, busy, about to expire, due to be released, or was acquired with other options.
         """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
@@ -67,13 +58,7 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire a sticky lock, and store its lease in ``use.claim_state``.
-
-        A sticky lock stays held on the server after the application releases it, so acquiring it again
-        often needs no round trip.
-
-        Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
-        """
+        """Acquire a sticky lock for ``use``. Raises `AcquireTimeout`, `Unavailable` or `Misuse`."""
         check_timeout(timeout_s)
         deadline = NEVER_S if timeout_s is None else self.now() + timeout_s
         use.life = self.session.new_life()
@@ -89,11 +74,7 @@ class StickyLeases:
             raise
 
     async def try_acquire(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire a lock without waiting, and return whether that succeeded.
-
-        If this client still has the lease from its previous acquisition, that lease is reused. ``spec`` gives the
-        lock's name and options. ``use`` is a blank record of the acquisition, which this method fills in.
-        """
+        """Acquire a sticky lock for ``use`` without waiting, and return whether that succeeded."""
         use.life = self.session.new_life()
         try:
             acquired = self._join(use, spec, waits=False) and (
@@ -122,11 +103,7 @@ class StickyLeases:
             return False
 
     async def _wait(self, use: StickyUse, spec: LockSpec, deadline: float) -> None:
-        """Wait for a lock behind the other threads or tasks of this client that asked for it first.
-
-        ``use`` is the caller's entry in the waiting queue, and ``spec`` describes the lock. Raises `AcquireTimeout` if
-        ``deadline`` passes first.
-        """
+        """Wait behind this client's other threads or tasks. Raises `AcquireTimeout` at ``deadline``."""
         self._report(use, spec, "waiting")
         while not self._is_user(use):
             if await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, deadline) is None:
@@ -135,8 +112,7 @@ class StickyLeases:
                 )
 
     def _is_user(self, use: StickyUse) -> bool:
-        # The thread that hands us the lock wakes us first, and sets `user` to the new holder afterwards. It holds
-        # `mutex` during both steps. Without `mutex`, we could read `user` too early.
+        # The last user wakes this one first, and sets `user` afterwards, both under the mutex.
         with self.session.mutex:
             return use.kept_lease.user is use
 
@@ -171,14 +147,12 @@ class StickyLeases:
 
     async def _new_claim_state(self, use: StickyUse, spec: LockSpec, deadline: float) -> ClaimState:
         if not self.session.listening:
-            # This client will stay the lock's holder between uses, until another client wants the lock. Start listening
-            # for the server's notifications, to learn when that happens.
+            # Only a signal tells that another client wants the lock.
             await self.session.listen(deadline)
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state, claim_state.life = claim_state, use.life
         use.kept_lease.spec = spec
-        # Remember the lock request before it is sent. The server may grant it just as Ctrl-C interrupts us, and we must
-        # then be able to release the lock.
+        # This comes before the request: the claim may be admitted just as Ctrl-C interrupts, and must then be released.
         use.kept_lease.keep(claim_state)
         with self.session.mutex:
             if len(self._kept) > MOST_KEPT:
@@ -208,13 +182,7 @@ def _lasts(claim_state: ClaimState, now: float) -> bool:
 
 
 class StickyBase(LeaseBase):
-    """The base class of the objects that ``acquire()`` returns for a lock with ``sticky=True``.
-
-    Releasing such an object frees the lock for the client's other threads or tasks. On the server, the client stays the
-    lock's holder, which makes its next acquisition faster.
-    """
-
-    # This base class does no I/O. Subclasses add the methods that talk to the server.
+    """The lease object of a sticky lock. Its release frees the lock only for the client's other threads or tasks."""
 
     __slots__ = ()
 
@@ -248,7 +216,7 @@ class StickyBase(LeaseBase):
             forks.check()
             return self._claim_state.kept_lease.end_use(self._claim_state)
         except BaseException:
-            # An exception such as KeyboardInterrupt has interrupted the release, so finish it in the background.
+            # An interrupted release is finished in the background.
             self._give_up()
             raise
 
@@ -267,8 +235,7 @@ def _abandon(session: Session, use: StickyUse, _: object = None) -> None:
     if not use.over:
         use.is_ending = True
         if not hasattr(use, "claim_state"):
-            # `acquire()` was interrupted before it got the lock, for example by Ctrl-C. The caller may still be in the
-            # lock's queue, so schedule a background call that removes it.
+            # `acquire()` was interrupted before it had a claim, and the use may still be in the queue.
             session.renewer.orphan(None, functools.partial(use.kept_lease.cancel_use, use))
         elif not use.claim_state.ended:
             session.renewer.orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))

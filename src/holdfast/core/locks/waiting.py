@@ -18,11 +18,9 @@ from ..claim_state import ClaimState
 from ..session import Session
 
 CROWD = 16
-"""A client that holds or waits for this many locks subscribes to "lock granted" notifications
-before it queues for another.
+"""A client with this many claims subscribes to signals before it makes another.
 
-A client with fewer locks queues first and subscribes afterwards. It can miss a notification that way, so it has to
-recheck all its pending lock requests. With many locks, the recheck would be costly.
+With fewer, it enters first and subscribes afterwards. It then has to check all its claims, in case it missed a signal.
 """
 
 
@@ -30,9 +28,7 @@ class Strategy(Protocol):
     """The interface of a strategy for waiting until a lock is free, such as queueing or retrying with backoff."""
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        """Wait until the lock request ``claim_state`` is granted. Raises `AcquireTimeout` if
-        ``deadline`` passes first.
-        """
+        """Wait until the claim is admitted. Raises `AcquireTimeout` if ``deadline`` passes first."""
         ...
 
 
@@ -50,8 +46,7 @@ class Queue:
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if deadline <= session.runtime.now():
-            # There is no time to wait, as with `timeout_s=0`. Try once to get the lock, without joining
-            # its queue of waiting clients.
+            # With no time to wait, the claim is not queued.
             if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
                 return
             raise timeout_of(claim_state)
@@ -60,19 +55,16 @@ class Queue:
         listened, is_new = session.listening, claim_state.deadline == NEVER_S
         status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
         if status.state is not State.ADMITTED and (await session.listen(deadline) or not listened):
-            # If the client was not yet listening for notifications when it joined the queue, it may have missed "lock
-            # granted". Ask the server for the current status.
+            # The signal may have come before the client listened.
             status = await session.renew_one(claim_state, deadline)
-        # A "lock granted" notification is reliable only if we sent our lock request just once. After a retry, or if
-        # the claim has been in the queue before, it could refer to a place whose lease has since expired.
+        # ADMITTED is reliable only if the claim was sent just once. After a retry, or if the claim has been in the
+        # queue before, it could refer to a place that has since expired.
         trusts = is_new and not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:
-                # This client is no longer in the lock's queue, so join it again. Either its entry expired during a long
-                # pause, or the server lost its data.
+                # The claim expired during a long pause, or the engine lost its data. A late ADMITTED could be for that
+                # place.
                 status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
-                # We had lost our place in the lock's queue, and have just queued again. A late "lock granted"
-                # notification could be for the lost place, so stop trusting notifications.
                 trusts = False
                 continue
             signal = await session.own_waits.wait_signal(
@@ -213,7 +205,7 @@ class Adaptive:
         for _ in range(self.most_asks):
             if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
                 return
-            # Yield to other threads and tasks, because one of them may hold the lock and be about to release it.
+            # One of the other threads or tasks may hold the lock, and be about to release it.
             await runtime.sleep(0.0)
             if runtime.now() >= spin_until:
                 break

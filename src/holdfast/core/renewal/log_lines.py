@@ -11,25 +11,17 @@ from ..._util.messages import get_logger
 log = get_logger("holdfast.renewer")
 
 EVERY_S = 1.0
-"""Warnings about leases are buffered, and logged at most once in this many seconds. The first
-warning is logged at once.
-"""
+"""The first warning is logged at once, and further ones at most this often."""
 
 NAMED = 3
 """How many locks a log line names. The others are counted."""
 
 REASONS = 3
-"""The maximum number of log lines in one batch of similar warnings about locks, such as "renewal failed".
-
-Each line gives one cause, and names the locks that it affected. Once this limit is reached, locks with any other cause
-are added to the first line.
-"""
+"""The most lines for one kind of warning, one for each cause. Locks with further causes join the first line."""
 
 
 class ClaimWarnings:
-    """Collects warnings about leases, so that similar ones are logged in one line."""
-
-    # Any thread may add a warning.
+    """Collects warnings from any thread, so that similar ones are logged in one line."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -37,34 +29,24 @@ class ClaimWarnings:
         self._next_at = 0.0
 
     def add(self, message: str, claim: str, why: object) -> None:
-        """Buffer a warning about a lock, so that similar warnings can be logged in one line.
-
-        ``message`` is a template such as "release of %s failed: %s". ``claim`` is the lock's name, and fills the first
-        ``%s``. ``why`` is the reason, and fills the second.
-        """
+        """Buffer a warning. ``claim`` and ``why`` fill the two ``%s`` of ``message``."""
         self._waiting.append((message, claim, str(why)))
 
     @property
     def due_at(self) -> float:
-        """The time at which to log the next batch of warnings, such as "lease renewal failed". Infinity
-        if no warning is buffered.
-        """
+        """When to log the next batch, or infinity if no warning is buffered."""
         return self._next_at if self._waiting else float("inf")
 
     def write(self) -> None:
-        """Log the buffered warnings, such as "lease renewal failed", as one batch.
-
-        To avoid flooding the log, do nothing if the previous batch was logged only a moment ago.
-        """
+        """Log the buffered warnings if they are due."""
         if self._waiting and self._now() >= self._next_at:
             self.write_all()
 
     def write_all(self) -> None:
-        """Log all collected warnings about leases now, combining similar ones into one line."""
+        """Log the buffered warnings now."""
         kinds: dict[str, dict[str, list[str]]] = {}
         with contextlib.suppress(IndexError):
-            # Another thread may empty the queue of warnings at the same time, in which case
-            # `popleft` raises IndexError.
+            # Another thread may empty the queue meanwhile.
             for _ in range(len(self._waiting)):
                 message, claim, why = self._waiting.popleft()
                 reasons = kinds.setdefault(message, {})

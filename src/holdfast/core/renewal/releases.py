@@ -1,7 +1,4 @@
-"""Sends release requests in the background, for locks that a client has given up but may still hold on the server.
-
-For example, a release that got no reply is retried here.
-"""
+"""Releases in the background the claims that a client has given up, but that the engine may still have."""
 
 from __future__ import annotations
 
@@ -20,15 +17,11 @@ AT_ONCE = 256
 """The most leases that one call releases."""
 
 CLOSE_S = 1.0
-"""When a client closes, it gives up releasing its leases after this many seconds without a successful release. The
-remaining leases then expire by themselves.
-"""
+"""A closing client gives up after this long without a successful release. The remaining leases then expire."""
 
 
 class BackgroundReleases:
-    """Releases leases in the background, many of them with one request."""
-
-    # `claims` maps ids to the leases that still have to be released. Only one release request is in flight at a time.
+    """The ``claims`` that still have to be released, by id. They are sent in batches, one at a time."""
 
     def __init__(
         self, engine: Engine, runtime: Runtime, patience_s: float, over: Callable[[Sequence[ClaimState]], None]
@@ -49,9 +42,7 @@ class BackgroundReleases:
             self._due.append(claim_state)
 
     def next_batch(self) -> list[ClaimState]:
-        """Remove and return the next batch of leases that are waiting to be released in the background. Return an empty
-        list while the previous batch is still being released.
-        """
+        """Take the next batch. It is empty while the previous one is still being released."""
         if self._calling:
             return []
         batch: list[ClaimState] = []
@@ -94,21 +85,18 @@ class BackgroundReleases:
                 self.confirm(claim_state)
 
     def confirm(self, claim_state: ClaimState) -> None:
-        """Record that the server has confirmed the release of a lease."""
+        """Record that the engine has confirmed a release."""
         claim_state.first_sent = None
         self.claims.pop(claim_state.claim.id, None)
 
     async def send_all(self) -> None:
-        """Send all pending requests to release leases, because the client is closing. Give up if
-        the server does not answer.
-        """
+        """Send all pending releases, because the client is closing. Give up if the engine does not answer."""
         patience_s = min(self._patience_s, CLOSE_S)
         until = self._runtime.now() + patience_s
         while self.claims and self._runtime.now() < until:
             with contextlib.suppress(IndexError):
                 while True:
-                    # The client is closing, so take over the lock releases that were queued for its background loop.
-                    # Clear their `under_way` flag, or they would be skipped as already being sent.
+                    # Take over what was queued for the loop, which would be skipped as under way.
                     self._due.popleft().under_way = ""
             now = self._runtime.now()
             due = [

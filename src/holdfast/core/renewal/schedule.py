@@ -10,16 +10,14 @@ from ...model import NEVER_S
 from ..claim_state import ClaimState
 
 AT_ONCE = 500
-"""The maximum number of leases to take from the renewal schedule before letting other tasks run. That many block an
-event loop for about a millisecond.
-"""
+"""How many leases are taken before other tasks may run. That many block an event loop for about a millisecond."""
 
 
 class RenewalSchedule:
-    """The leases of a client, sorted by the time of their next renewal or release."""
+    """A client's leases by the time of their next renewal or release.
 
-    # When a lease's due time changes, the lease is pushed onto the heap again. Its old entry stays there, and
-    # is skipped when it comes up.
+    When that time changes, the lease is pushed again. Its old entry stays in the heap, and is skipped when it comes up.
+    """
 
     def __init__(self) -> None:
         # Each entry is (due time, a counter that breaks ties, the leases due at that time).
@@ -28,9 +26,7 @@ class RenewalSchedule:
         self._entries = 0
 
     def __len__(self) -> int:
-        """Return the number of entries in the renewal schedule. A lease that was rescheduled may count more than once,
-        because its old entry is not removed right away.
-        """
+        """Return the number of entries, including outdated ones."""
         return self._entries
 
     @property
@@ -45,9 +41,7 @@ class RenewalSchedule:
         return NEVER_S
 
     def add(self, claim_states: Iterable[ClaimState]) -> None:
-        """Schedule each of the given leases for its next renewal or release, at the time in
-        its ``wake_at`` attribute.
-        """
+        """Schedule each claim for its ``wake_at``."""
         times: dict[float, list[ClaimState]] = {}
         for claim_state in claim_states:
             at = claim_state.wake_at
