@@ -8,7 +8,7 @@ import contextlib
 
 from holdfast.core.eviction import remove_claim
 from holdfast.errors import HoldfastError
-from holdfast.lab.storm.excuses import surely_waited
+from holdfast.lab.storm.intended_effects import surely_waited
 from holdfast.model import ClaimView, Snapshot, Turnstile
 
 from .backends.base import Backend

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from holdfast.lab import history
 from holdfast.lab.checkers import owners
-from holdfast.lab.storm.excuses import excused
+from holdfast.lab.storm.intended_effects import excused
 from holdfast.lab.storm.plan import FAULTS, StormPlan
 from holdfast.lab.storm.storm import StormOutcome, impossible_faults, run
 from holdfast.lab.storm.targets import started_target

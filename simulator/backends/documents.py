@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, ClassVar
 
-from holdfast.engines.document import news, timing
+from holdfast.engines.document import observed_queues, timing
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stores.memory import MemoryStore
@@ -41,7 +41,7 @@ MACHINES = ("{host}", "{inbox}", "clone")
 CONSTANTS: Choices = {
     f"engines.document.{name}": values
     for name, values in {
-        "bells.ATTEMPTS": (2,),
+        "blocking_inbox.ATTEMPTS": (2,),
         "cells.CELLS_KEPT": (1,),
         "cells.CELL_KNOWN_S": (0.0, 100.0),
         "contents.RECENT": (1, 2),
@@ -51,10 +51,10 @@ CONSTANTS: Choices = {
         "following.LEFT_KEPT": (0, 1),
         "link_operations.LOOK_S": (1.0,),
         "links.AT_ONCE": (1, 2),
-        "news.HELD_S": (0.1,),
-        "news.MOST_EARLY": (0, 1),
-        "news.WAITING_S": (0.02, 0.1),
-        "news.WATCHED_S": (0.2,),
+        "observed_queues.HELD_S": (0.1,),
+        "observed_queues.MOST_EARLY": (0, 1),
+        "observed_queues.WAITING_S": (0.02, 0.1),
+        "observed_queues.WATCHED_S": (0.2,),
         "parts.SPARE_BYTES": (999_700, 999_950),
         "queue_cache.QUEUES_KEPT": (3, 8),
         "stamps.MOST_STAMPS": (1, 2),
@@ -66,7 +66,7 @@ CONSTANTS: Choices = {
         "unused_queues.REST_WITHOUT_CLOCK_S": (100.0,),
         "unused_queues.RETRY_S": (0.5,),
         "unused_queues.UNUSED_KEPT": (1,),
-        "write_turns.STUCK_S": (0.0, 0.05),
+        "write_sharing.STUCK_S": (0.0, 0.05),
     }.items()
 }
 
@@ -101,7 +101,7 @@ def notice_s(plan: Plan, features: Features) -> float:
     else:
         # A waiter polls more rarely the further back it is, and also if the store has an inbox for it.
         polls = 5 if features.waits else plan.hosts * plan.tasks
-        sees_s = min(renewal_s, LONGEST_POLL * polls * news.WAITING_S)
+        sees_s = min(renewal_s, LONGEST_POLL * polls * observed_queues.WAITING_S)
     if features.clock == "time":
         # The writer and the reader of a lease's end each leave a margin for drift since they read the store's clock.
         expiry_s = 3 * timing.DRIFT_SHARE * timing.REFRESH_S + plan.ttl_s * plan.has("step back")

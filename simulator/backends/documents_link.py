@@ -166,7 +166,7 @@ class DocumentLink:
         self._operations = operations = LinkOperations(environment, "", inbox, fail)
         if features.watches:
             received: deque[Steps[None]] = deque()
-            operations.client.news.follower = Following(
+            operations.client.observed.follower = Following(
                 cast(DocumentStore, Watch(wire, received)),
                 lambda turnstile: key_of("queue", "", turnstile.address),
                 lambda turnstile, document: received.append(operations.receive(turnstile, document)),
@@ -200,7 +200,7 @@ class DocumentLink:
         await self._wire.run(self._operations.watch(turnstile, timeout_s))
 
     async def unwatch(self, turnstile: Turnstile) -> None:
-        self._operations.client.news.unwatch(turnstile)
+        self._operations.client.observed.unwatch(turnstile)
 
 
 def fail(error: Exception) -> None:

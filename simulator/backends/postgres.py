@@ -79,8 +79,8 @@ class Postgres(SingleServer):
         "engines.postgres.listener.PING_S": (1.0, 2.0),
         "engines.postgres.replies.ATTEMPTS": (1, 2),
         "engines.postgres.signals.POLL_S": (0.1,),
-        "engines.postgres.turns.UNLOCK_S": (0.1,),
-        "engines.postgres.turns.WAIT_S": (0.05, 0.3),
+        "engines.postgres.turn_locks.UNLOCK_S": (0.1,),
+        "engines.postgres.turn_locks.WAIT_S": (0.05, 0.3),
     }
 
     @classmethod

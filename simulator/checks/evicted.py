@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event, of_keys
-from holdfast.lab.storm.excuses import excused
+from holdfast.lab.storm.intended_effects import excused
 
 from ..workloads.locks import register
 

@@ -9,7 +9,7 @@ import pytest
 
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.document import client, contents, stamps, timing
-from holdfast.engines.document.news import News
+from holdfast.engines.document.observed_queues import ObservedQueues
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.token_floor import TokenFloor
 from simulator import scheduler
@@ -89,12 +89,12 @@ def forgets_deleted_tokens(patch: pytest.MonkeyPatch) -> None:
 
 def never_hastens(patch: pytest.MonkeyPatch) -> None:
     """A waiter that becomes the first is not told to ask again."""
-    patch.setattr(News, "_hasten", lambda *_: None)
+    patch.setattr(ObservedQueues, "_hasten", lambda *_: None)
 
 
 def polls_for_ever(patch: pytest.MonkeyPatch) -> None:
     """A client goes on polling for a claim that expired or was detached."""
-    patch.setattr(News, "_is_given_up", lambda *_: False)
+    patch.setattr(ObservedQueues, "_is_given_up", lambda *_: False)
     patch.setattr(scheduler, "MOST_STEPS", 20_000)
 
 

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from holdfast.engines.postgres import cleanup, listener, schema, turns
+from holdfast.engines.postgres import cleanup, listener, schema
+from holdfast.engines.postgres import turn_locks as turns
 from holdfast.lab.servers.server import NotInstalled
 from simulator import reach_sql
 from simulator.backends.postgres import Postgres
@@ -79,7 +80,7 @@ def plans(protocol: str, faults: tuple[Fault, ...], changes: dict[str, object]) 
 
 
 LONG = {"ttl_s": 10.0, "least_ttl_s": 10.0, "base_s": 0.001, "constants": ()}
-LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (("engines.postgres.turns.WAIT_S", 2.4),)}
+LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (("engines.postgres.turn_locks.WAIT_S", 2.4),)}
 DEAF = (Fault(0.6, "deaf", 0, 0.3), Fault(1.0, "deaf", 1, 0.3))
 HANG_UP = (Fault(0.5, "hang up", SERVER),)
 FORGET = (Fault(0.5, "forget", SERVER, 0.1),)

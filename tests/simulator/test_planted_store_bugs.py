@@ -10,10 +10,10 @@ from holdfast.store.data import record
 from holdfast.store.data.map import Sets, StoreMap
 from holdfast.store.data.record import Record, WriteStamp
 from holdfast.store.maintenance import diagnosis, repair
-from holdfast.store.protocol import caspaxos, polling
-from holdfast.store.protocol.polling import OperationRun, PollingContext
-from holdfast.store.protocol.read_poll import QuorumPoll
-from holdfast.store.protocol.write_polls import VoteCount
+from holdfast.store.protocol import caspaxos, operation_run
+from holdfast.store.protocol.operation_run import OperationContext, OperationRun
+from holdfast.store.protocol.read_tally import QuorumTally
+from holdfast.store.protocol.write_tallies import VoteCount
 from holdfast.store.transport.node_health import NodeHealth
 from simulator.protocols import plan_of
 from simulator.simulation import run
@@ -34,7 +34,7 @@ def a_minority_is_enough(patch: pytest.MonkeyPatch) -> None:
 
 
 def who_forgot_all_has_a_vote(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(QuorumPoll, "_has_vote", lambda self, name, state: True)
+    patch.setattr(QuorumTally, "_has_vote", lambda self, name, state: True)
 
 
 def what_was_refused_was_never_done(patch: pytest.MonkeyPatch) -> None:
@@ -73,12 +73,12 @@ def who_takes_no_writes_missed_none(patch: pytest.MonkeyPatch) -> None:
 
 
 def counters_start_again_after_a_purge(patch: pytest.MonkeyPatch) -> None:
-    next_stamp = PollingContext.next_stamp
+    next_stamp = OperationContext.next_stamp
 
-    def by_one(self: PollingContext, highest: WriteStamp, token: int | None = None) -> WriteStamp:
+    def by_one(self: OperationContext, highest: WriteStamp, token: int | None = None) -> WriteStamp:
         return next_stamp(self, highest, token)._replace(counter=highest.counter + 1)
 
-    patch.setattr(PollingContext, "next_stamp", by_one)
+    patch.setattr(OperationContext, "next_stamp", by_one)
 
 
 def the_token_of_an_old_tombstone_wins(patch: pytest.MonkeyPatch) -> None:
@@ -86,11 +86,11 @@ def the_token_of_an_old_tombstone_wins(patch: pytest.MonkeyPatch) -> None:
 
 
 def only_the_maintainer_judges_ages(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(QuorumPoll, "_is_witness", lambda self, name, compared_ms: True)
+    patch.setattr(QuorumTally, "_is_witness", lambda self, name, compared_ms: True)
 
 
 def reads_believe_leftovers(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(polling, "may_have_leftovers", lambda *_: False)
+    patch.setattr(operation_run, "may_have_leftovers", lambda *_: False)
 
 
 def repairs_spread_leftovers(patch: pytest.MonkeyPatch) -> None:
@@ -98,7 +98,7 @@ def repairs_spread_leftovers(patch: pytest.MonkeyPatch) -> None:
 
 
 def all_writers_draw_the_same_id(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(PollingContext, "new_writer", lambda self: 2**40)
+    patch.setattr(OperationContext, "new_writer", lambda self: 2**40)
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ class Crowd:
         id, engine = next(self._ids), self._engine
         environment = Environment(lambda: self.now, lambda: 1e9 + self.now, self._random, id, self._ids.__next__)
         link, claim = LinkOperations(environment, "", id, print), Claim(id, 1, TTL_S, id)
-        news, state, renew_at = link.client.news, State.GONE, 0.0
+        observed, state, renew_at = link.client.observed, State.GONE, 0.0
         while state is not State.ADMITTED:
             began = self.now
             try:
@@ -65,10 +65,10 @@ class Crowd:
                     state = (yield from self._run(link.call(renewal, TIMEOUT_S)))[id].state
                     self.counts["expired"] += state is State.GONE
                 else:
-                    yield max(self.now, min(renew_at, news.next_at()))
-                    if news.due():
+                    yield max(self.now, min(renew_at, observed.next_at()))
+                    if observed.due():
                         yield from self._run(link.look(LOCK))
-                    state = State.ADMITTED if news.is_admitted(LOCK, id) else state
+                    state = State.ADMITTED if observed.is_admitted(LOCK, id) else state
                     continue
                 renew_at = began + TTL_S / 3
             except (Unavailable, OutcomeUnknown):

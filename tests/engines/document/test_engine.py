@@ -19,7 +19,7 @@ import holdfast
 import holdfast.aio
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
-from holdfast.engines.document import queue_cache, write_turns
+from holdfast.engines.document import queue_cache, write_sharing
 from holdfast.engines.document.contents import OBSERVED_TOMBSTONES, RECENT
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE
@@ -296,7 +296,7 @@ class SlowAsyncStore(FaultyStore):
 def test_threads_and_tasks_of_one_client_do_not_overtake_each_others_writes(
     kind: type[FaultyStore], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_turns, "STUCK_S", 100.0)
+    monkeypatch.setattr(write_sharing, "STUCK_S", 100.0)
     store = kind()
     engine = DocumentEngine(store)
 
@@ -313,7 +313,7 @@ def test_threads_and_tasks_of_one_client_do_not_overtake_each_others_writes(
 
 
 def test_a_write_that_hangs_does_not_hold_up_the_other_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(write_turns, "STUCK_S", 0.01)
+    monkeypatch.setattr(write_sharing, "STUCK_S", 0.01)
     store, hangs, go_on = MemoryStore(), threading.Event(), threading.Event()
     write = store.write
 
@@ -471,7 +471,7 @@ def test_a_slow_reply_does_not_hide_a_later_change_that_the_store_has_reported(m
     store = MemoryStore(tells_time=False)
     holder, waiter = Machine(store), Machine(store)
     heard: list[Signal] = []
-    waiter.client.news.deliver = heard.append
+    waiter.client.observed.deliver = heard.append
     holder.enter("a")
     write = store.write
 
@@ -604,20 +604,20 @@ def test_background_work_that_outlasts_its_client_does_not_use_the_store_again()
 def test_a_queue_is_no_longer_polled_for_a_claim_that_ended_without_a_release(how: str) -> None:
     one = Machine(MemoryStore(tells_time=False, waits=False))
     one.enter("a")
-    assert one.client.news.next_at() < NEVER_S
+    assert one.client.observed.next_at() < NEVER_S
     if how == "expired":
         one.now += 11
     else:
         one.call(*one.engine.renew([(LOCK, one.claim("a")._replace(inbox=""))]))
     one._run(one.client.look(LOCK, one.deadline()))
-    assert one.client.news.next_at() == NEVER_S
+    assert one.client.observed.next_at() == NEVER_S
 
 
 def test_a_waiter_that_becomes_the_first_is_told_once_to_ask_before_the_holders_lease_ends() -> None:
     store = MemoryStore(tells_time=False, waits=False)
     holder, ahead, waiter = Machine(store), Machine(store), Machine(store)
     heard: list[Signal] = []
-    waiter.client.news.deliver = heard.append
+    waiter.client.observed.deliver = heard.append
     holder.call(holder.engine.enter(LOCK, holder.claim("a", 1.0), False))
     ahead.enter("b")
     waiter.enter("c")

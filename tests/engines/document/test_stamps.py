@@ -21,7 +21,7 @@ from holdfast.engines.document.steps import Wait
 from holdfast.engines.document.stores.http_date import seconds_of
 from holdfast.engines.document.timing import EXACT, ROUGH
 from holdfast.engines.document.unused_queues import REST_WITHOUT_CLOCK_S, RETRY_S
-from holdfast.engines.document.write_turns import Update
+from holdfast.engines.document.write_sharing import Update
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.model import Claim, State, Turnstile
 from tests.support.document_clients import LOCK, FaultyStore, Machine

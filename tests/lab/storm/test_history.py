@@ -17,7 +17,7 @@ from holdfast.lab import history
 from holdfast.lab.checkers import CHECKERS
 from holdfast.lab.servers import aws, eventually
 from holdfast.lab.storm.addresses import is_local
-from holdfast.lab.storm.excuses import excused
+from holdfast.lab.storm.intended_effects import excused
 from holdfast.lab.storm.nemesis import Nemesis
 from holdfast.lab.storm.plan import StormPlan
 from holdfast.lab.storm.recorder import Recorder

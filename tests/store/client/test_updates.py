@@ -12,8 +12,8 @@ import pytest
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.store.data.record import Record, RecordKey, WriteStamp
 from holdfast.store.data.requests import EndTurn, NodeRequest, ReadRecords, TakeTurn, WriteRecords
-from holdfast.store.protocol import turns
-from holdfast.store.protocol.polling import TRIAL_EVERY_S, TRIAL_S
+from holdfast.store.protocol import update_queue
+from holdfast.store.protocol.operation_run import TRIAL_EVERY_S, TRIAL_S
 from holdfast.store.protocol.register import RegisterProtocol, WriteItem
 from tests.support.store_nodes import Client, Nodes
 
@@ -249,13 +249,13 @@ def test_clients_of_a_strict_store_take_turns() -> None:
     nodes = Nodes()
     one, other = nodes.client(1), nodes.client(2)
     key = RecordKey(nodes.map.partition(K), K)
-    turn = one.run(turns.take(one.registers._context.begin(one.until()), key))
+    turn = one.run(update_queue.take(one.registers._context.begin(one.until()), key))
     asked = len(nodes.asked)
     with pytest.raises(Unavailable, match="nothing was written, since other clients kept changing the key"):
-        other.run(turns.take(other.registers._context.begin(nodes.now_s + 0.5), key))
+        other.run(update_queue.take(other.registers._context.begin(nodes.now_s + 0.5), key))
     assert len(nodes.asked) - asked < 60, "it does not ask all the time"
-    one.run(turns.end(turn))
-    assert other.run(turns.take(other.registers._context.begin(other.until()), key)).node == turn.node
+    one.run(update_queue.end(turn))
+    assert other.run(update_queue.take(other.registers._context.begin(other.until()), key)).node == turn.node
     assert add(one, 1) == 1, "a turn whose client has died ends by itself"
 
 

@@ -14,7 +14,7 @@ from .cells import Cells
 from .contents import QUEUE, Known, from_text, name_in
 from .documents import Documents, Environment, Outcome
 from .names import LAYOUT_KEY, key_of, space
-from .news import News
+from .observed_queues import ObservedQueues
 from .queue_cache import QueueCache
 from .requests import Deadline
 from .stamps import QueueState, judged, lacks_stamps, needs_reading, stamped
@@ -22,7 +22,7 @@ from .steps import Steps
 from .store import Document
 from .sweeper import Sweeper
 from .unused_queues import UnusedQueues
-from .write_turns import Update, WriteTurns
+from .write_sharing import Update, WriteSharing
 
 T = TypeVar("T")
 
@@ -46,12 +46,14 @@ class DocumentClient:
         self._random = environment.random
         self._namespace = namespace
         self._documents = Documents(environment, inbox)
-        self.news = News(environment.clock, environment.random, inbox=inbox, woken=environment.waits, nudge=nudge)
-        self._queues = QueueCache(self.news.is_watched)
+        self.observed = ObservedQueues(
+            environment.clock, environment.random, inbox=inbox, woken=environment.waits, nudge=nudge
+        )
+        self._queues = QueueCache(self.observed.is_watched)
         self._prefix = f"queue.{space(namespace)}."
         self.sweeper = Sweeper(self._documents, self._prefix, environment.random)
         self._unused = UnusedQueues(self._documents, self.sweeper, nudge)
-        self._turns = WriteTurns(environment.clock)
+        self._turns = WriteSharing(environment.clock)
         self.cells = Cells(self._documents, namespace, environment)
 
     def update(
@@ -62,9 +64,9 @@ class DocumentClient:
         reply = yield from self._turns.in_turn(update, self.change_queue(update, stamps=stamps))
         if told is not None:
             queue = self._queues.queue(key)
-            self.news.add(turnstile, told(reply), queue)
+            self.observed.add(turnstile, told(reply), queue)
             if self._queues.queue(key) is not queue:  # another thread has changed it, and a signal could be missed
-                self.news.observe(turnstile, self._queues.queue(key))
+                self.observed.observe(turnstile, self._queues.queue(key))
         return reply
 
     def change_queue(self, update: Update[T], *, stamps: bool = False) -> Steps[T]:
@@ -143,10 +145,10 @@ class DocumentClient:
 
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         """Cache a new copy of a queue, and deliver the signals that follow from it."""
-        self.news.least_s = max(0.001, 2 * self._documents.requests.read_s)
+        self.observed.least_s = max(0.001, 2 * self._documents.requests.read_s)
         known = self._queues.keep(key, known)
         self._unused.note(key, known)
-        self.news.observe(turnstile, None if known.state is None else known.state.queue)
+        self.observed.observe(turnstile, None if known.state is None else known.state.queue)
 
     def _key(self, turnstile: Turnstile) -> str:
         return key_of("queue", self._namespace, turnstile.address)
@@ -160,7 +162,7 @@ class DocumentClient:
             # A new queue's token is above the floor only if the queue was absent shortly before the floor is read.
             return self._clock() - known.answered_at > 1.0
         queue = known.state.queue
-        if queue is None or not self._is_shared(known) or self.news.is_followed(queue.turnstile):
+        if queue is None or not self._is_shared(known) or self.observed.is_followed(queue.turnstile):
             return False
         return not known.is_own or self._clock() - known.answered_at > 2 * requests.read_s
 
@@ -204,7 +206,7 @@ class DocumentClient:
         """Read a queue, and begin to signal the changes of its members."""
         yield from self._documents.prepare(until)
         yield from self.look(turnstile, until)
-        self.news.watch(turnstile, self._queues.queue(self._key(turnstile)))
+        self.observed.watch(turnstile, self._queues.queue(self._key(turnstile)))
 
     def look(self, turnstile: Turnstile, until: Deadline) -> Steps[None]:
         """Poll a queue once."""

@@ -12,7 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ...model import Signal
-from .bells import ring
+from .blocking_inbox import send
 from .contents import RECENT, Format, Known, from_text, to_text
 from .first_use import check_store
 from .requests import Deadline, Requests
@@ -164,7 +164,7 @@ class Documents:
                     raise
                 if version is not None:
                     keep(Known(outcome.state, version, writes, recent, asked_at, self._clock(), True))
-                    yield from self._ring(outcome.signals, until)
+                    yield from self._send(outcome.signals, until)
                     return outcome.reply
                 attempts[id] = outcome
                 conflicts = len(attempts) - URGENT_ATTEMPTS * outcome.is_urgent
@@ -177,7 +177,7 @@ class Documents:
             keep(known)
             for id in known.recent:
                 if id in attempts:
-                    yield from self._ring(attempts[id].signals, until)
+                    yield from self._send(attempts[id].signals, until)
                     return attempts[id].reply
             if attempts and known.version != before.version:
                 # After more than `RECENT` writes, ours may have dropped off the list.
@@ -197,11 +197,11 @@ class Documents:
         until.extend(1 + pause_s / until.timeout_s)
         return until.pause(pause_s)
 
-    def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: Deadline) -> Steps[None]:
-        """Write signals to the bells of their clients, if the store has bells. Errors are ignored."""
+    def _send(self, signals: Sequence[tuple[str | None, Signal]], until: Deadline) -> Steps[None]:
+        """Write signals to the inboxes of their clients, if the store has inboxes. Errors are ignored."""
         if not self._environment.waits:
             return
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):
             theirs = [one for to, one in signals if to == inbox]
             ask = functools.partial(self.ask, until)
-            yield from ring(ask, self._environment.new_id, self._environment.wall(), inbox, theirs)
+            yield from send(ask, self._environment.new_id, self._environment.wall(), inbox, theirs)

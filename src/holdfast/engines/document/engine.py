@@ -31,7 +31,7 @@ from .links import AsyncDocumentLink, DocumentLink
 from .requests import Deadline
 from .steps import Steps
 from .store import DocumentStore
-from .write_turns import Update
+from .write_sharing import Update
 
 T = TypeVar("T")
 
@@ -97,12 +97,12 @@ class DocumentEngine:
             return change.leave(claim_id, tombstone)
 
         def body(client: DocumentClient, until: Deadline) -> Steps[bool]:
-            client.news.remove(turnstile, claim_id)
+            client.observed.remove(turnstile, claim_id)
             try:
                 return (yield from client.update(Update(turnstile, leave, until, rides=True, is_urgent=True)))
             finally:
-                if client.news.line is not None:
-                    client.news.line.leave(claim_id)
+                if client.observed.waker is not None:
+                    client.observed.waker.leave(claim_id)
 
         return _request("leave", body)
 
@@ -179,7 +179,7 @@ def _renew(turnstile: Turnstile, claims: Sequence[Claim]) -> Request[dict[str, C
         return {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
 
     def body(client: DocumentClient, until: Deadline) -> Steps[dict[str, ClaimStatus]]:
-        holds = any(client.news.is_admitted(turnstile, claim.id) for claim in claims)
+        holds = any(client.observed.is_admitted(turnstile, claim.id) for claim in claims)
         return client.update(Update(turnstile, renew, until, rides=True, is_urgent=holds), told=_same)
 
     return _request("renew", body)

@@ -13,7 +13,7 @@ from ..._util.messages import get_logger
 from ...contract import Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...model import NEVER_S, Turnstile
-from . import bells
+from . import blocking_inbox
 from .client import DocumentClient
 from .documents import Environment
 from .names import inbox_key
@@ -29,7 +29,7 @@ LOOK_S = 5.0
 """The timeout of background requests."""
 
 WAIT_S = 30.0
-"""The timeout of one blocking wait for the bell."""
+"""The timeout of one blocking wait for the inbox."""
 
 CLOSE_S = 1.0
 """How long a closing client spends on deleting queues."""
@@ -52,7 +52,7 @@ class LinkOperations:
         self._unexpected = unexpected
         self._alarm = Alarm()
         self._sleeps_until = NEVER_S
-        self._may_have_bell = False
+        self._may_have_inbox = False
 
     def call(self, request: Request[T], timeout_s: float) -> Steps[T]:
         if self.is_closed:
@@ -63,10 +63,10 @@ class LinkOperations:
             until = Deadline(self._clock, timeout_s, self._clock() + 2 * timeout_s)
             until.resends = False
         operation: Steps[T] = request.body(client, until)
-        self._may_have_bell |= self._environment.waits and request.op in ("enter", "renew")
+        self._may_have_inbox |= self._environment.waits and request.op in ("enter", "renew")
         reply = yield from operation
         # A client that never waited has no background loop. Each release empties at most one queue, and deletes one.
-        if request.op == "leave" and client.news.deliver is None and client.next_cleanup_at() <= self._clock():
+        if request.op == "leave" and client.observed.deliver is None and client.next_cleanup_at() <= self._clock():
             with contextlib.suppress(HoldfastError):
                 yield from client.clear_away(until)
         return request.parse(reply)
@@ -76,9 +76,9 @@ class LinkOperations:
 
     def listen(self, deliver: Deliver, resync: Callable[[], None]) -> list[Steps[None]]:
         """Return the loops that find signals, which the link runs side by side. Later calls return none."""
-        if self.client.news.deliver is not None:
+        if self.client.observed.deliver is not None:
             return []
-        self.client.news.deliver = deliver
+        self.client.observed.deliver = deliver
         return [self._poll(), self._hear(resync)] if self._environment.waits else [self._poll()]
 
     def look(self, turnstile: Turnstile) -> Steps[None]:
@@ -98,15 +98,15 @@ class LinkOperations:
             log.debug("cannot read the queue of %s: %s", turnstile.address, error)
 
     def close(self) -> Steps[None]:
-        """Delete the empty queues that are due and this client's bell, sweep if that is owed, and end the loops."""
+        """Delete the empty queues that are due and this client's inbox, sweep if that is owed, and end the loops."""
         until, sweeper = Deadline(self._clock, CLOSE_S), self.client.sweeper
         if sweeper.at < NEVER_S:
             sweeper.at = self._clock()
         while not self.is_closed and self.client.next_cleanup_at() <= self._clock() and until.left_s > 0:
             with contextlib.suppress(HoldfastError):
                 yield from self.client.clear_away(until)
-        if self._may_have_bell and not self.is_closed:
-            yield from bells.remove(inbox_key(self.client.inbox), CLOSE_S)
+        if self._may_have_inbox and not self.is_closed:
+            yield from blocking_inbox.remove(inbox_key(self.client.inbox), CLOSE_S)
         self.is_closed = True
         self._alarm.ring()
 
@@ -123,11 +123,11 @@ class LinkOperations:
             self._alarm, self._sleeps_until = Alarm(), NEVER_S
             if self.is_closed:
                 return
-            self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
+            self._sleeps_until = until = min(client.observed.next_at(), client.next_cleanup_at())
             yield Wait(self._alarm, max(0.0, until - self._clock()))
             if self.is_closed:
                 return
-            for turnstile in client.news.due():
+            for turnstile in client.observed.due():
                 yield from self.look(turnstile)
             if client.next_cleanup_at() <= self._clock():
                 deletion = client.clear_away(Deadline(self._clock, LOOK_S))
@@ -139,14 +139,14 @@ class LinkOperations:
         heard = None
         while not self.is_closed:
             if sweep_at <= self._clock():
-                sweep_at = self._clock() + bells.UNHEARD_S
-                yield from bells.sweep(key, LOOK_S, self._environment.wall())
+                sweep_at = self._clock() + blocking_inbox.UNHEARD_S
+                yield from blocking_inbox.sweep(key, LOOK_S, self._environment.wall())
             began, found = self._clock(), (yield Call("wait", (key, None), WAIT_S))
             # A store that refuses to wait or to delete may also do so without an error.
             is_refused = self._clock() - began < 1.0 and found in (None, heard)
             if isinstance(found, Document):
-                for signal in bells.signals_in(heard := found):
-                    self.client.news.hear(signal)
+                for signal in blocking_inbox.signals_in(heard := found):
+                    self.client.observed.hear(signal)
                 found = yield Call("delete", (key, found.version), LOOK_S)
             if (is_refused or isinstance(found, Exception)) and not self.is_closed:
                 log.debug("cannot receive lock notifications from the document store, will try again: %s", found)

@@ -22,9 +22,9 @@ from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import NEVER_S, Turnstile
 from ..common.own_thread import in_own_thread
+from .advisory_waits import AdvisoryWaits
 from .documents import Environment
 from .following import Following
-from .line import Line
 from .link_operations import LinkOperations
 from .names import key_of
 from .steps import LEAST_CALL_S, Call, Pause, Step, Steps, Wait
@@ -94,16 +94,16 @@ class DocumentLink:
         self.operations = LinkOperations(environment, self._namespace, self.inbox, _log_unexpected)
         self._calling: set[int] = set()
         """The threads that are inside `call`."""
-        news = self.operations.client.news
-        self._line = Line(
+        observed = self.operations.client.observed
+        self._advisory_waits = AdvisoryWaits(
             self._store.advisory_locks,
-            news.ahead,
+            observed.ahead,
             lambda turnstile: self._run_in_background(self.operations.look(turnstile)),
         )
         if type(self._store).advisory_locks is not DocumentStore.advisory_locks:
-            news.line = self._line
+            observed.waker = self._advisory_waits
         if self._following.is_possible:
-            news.follower = self._following
+            observed.follower = self._following
 
     def call(self, request: Request[T], timeout_s: float) -> T:
         operation, thread = self.operations.call(request, timeout_s), threading.get_ident()
@@ -169,18 +169,18 @@ class DocumentLink:
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         loops = self.operations.listen(deliver, resync)
         for loop in loops:
-            threading.Thread(target=self._run_in_background, args=(loop,), name="holdfast-news", daemon=True).start()
+            threading.Thread(target=self._run_in_background, args=(loop,), name="holdfast-signals", daemon=True).start()
         return bool(loops)
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         run(self.operations.watch(turnstile, timeout_s), self._exchange)
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        self.operations.client.news.unwatch(turnstile)
+        self.operations.client.observed.unwatch(turnstile)
 
     def close(self) -> None:
         run(self.operations.close(), self._exchange)
-        self._line.close()
+        self._advisory_waits.close()
         self._following.close()
         self._store.close()
 
@@ -201,7 +201,7 @@ class AsyncDocumentLink:
         self._is_async = hasattr(store, "read_async")
         if self._is_async:
             # Waiters poll, since releasing an advisory lock would block the event loop.
-            self._link.operations.client.news.line = None
+            self._link.operations.client.observed.waker = None
         self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
         # Batches of lease renewals get their own thread pool, so that they never wait behind other calls.
         self._batch_threads = ThreadPoolExecutor(BATCHES, "holdfast-batches")

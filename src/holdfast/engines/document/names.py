@@ -37,7 +37,7 @@ def parts_prefix(key: str) -> str:
 
 
 def inbox_key(inbox: str) -> str:
-    """Return the key of a client's bell."""
+    """Return the key of a client's inbox."""
     return f"bell.{inbox}"
 
 

@@ -226,7 +226,7 @@ def _parse_enter(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     # "C <n>" means that other clients use the capacity n.
     if reply.startswith(b"C "):
         raise rule.other_capacity(turnstile, int(reply[2:]))
-    # Any further fields are for `turns`.
+    # Any further fields are for `turn_locks`.
     return _status(*reply.split()[:4])
 
 

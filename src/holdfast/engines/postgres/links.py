@@ -16,7 +16,7 @@ from .schema import NOTIFY
 from .signals import SignalSource
 from .system import System
 from .target import Postgres
-from .turns import PostgresPool, TurnWait, TurnWaits
+from .turn_locks import PostgresPool, TurnWait, TurnWaits
 
 T = TypeVar("T")
 

@@ -52,7 +52,7 @@ def check_file(*paths: str | os.PathLike[str]) -> tuple[History, list[Verdict]]:
 
     Raises `history.CorruptHistory` if a file's content is invalid, and `OSError` if a file cannot be read.
     """
-    from ..storm.excuses import excused
+    from ..storm.intended_effects import excused
 
     found = history.read(*paths)
     return found, check(excused(found.events))

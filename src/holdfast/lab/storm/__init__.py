@@ -8,7 +8,7 @@ These modules control a test:
 * ``targets`` lists the kinds of servers.
 * ``crew`` starts the worker processes.
 * ``nemesis`` injects and heals the faults.
-* ``excuses`` keeps the intended effects of faults from being reported as violations.
+* ``intended_effects`` keeps the intended effects of faults from being reported as violations.
 
 The modules ``process``, ``member``, ``recorder`` and ``workloads`` run inside the worker processes.
 """

@@ -21,7 +21,7 @@ from ...sync.eviction import FoundClaim, evict, find_claims
 from ..proxy import Way, every
 from ..servers.redis import RedisServer
 from .crew import MemberProcess, StormCrew
-from .excuses import surely_waited
+from .intended_effects import surely_waited
 from .plan import FAULTS, StormPlan
 
 STEPS_S = (-86400.0, -3600.0, -30.0, -1.0, 1.0, 30.0, 3600.0, 86400.0)

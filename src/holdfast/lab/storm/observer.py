@@ -14,7 +14,7 @@ from ...engines.document.client import DocumentClient
 from ...engines.document.engine import DocumentEngine
 from ...engines.document.requests import Deadline
 from ...engines.document.steps import Steps
-from ...engines.document.write_turns import Update
+from ...engines.document.write_sharing import Update
 from ...errors import HoldfastError
 from ...model import Snapshot, Turnstile
 from ...sync import Client

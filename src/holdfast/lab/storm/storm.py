@@ -21,7 +21,7 @@ from ...sync import Client, connect
 from .. import history
 from ..checkers import CHECKERS, Verdict
 from .crew import StormCrew
-from .excuses import excused
+from .intended_effects import excused
 from .nemesis import Nemesis
 from .observer import bounds, observe
 from .plan import FAULTS, StormPlan

@@ -50,7 +50,7 @@ class KeyScan:
         # The nodes still to scan, each with the partitions to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        self._witnesses: dict[str, int] = {}  # as in `QuorumPoll`, for the present page
+        self._witnesses: dict[str, int] = {}  # as in `QuorumTally`, for the present page
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from ..data.map import StoreMap
 from ..transport.node_health import NodeHealth
-from .polling import OperationRun, PollingContext
+from .operation_run import OperationContext, OperationRun
 
 WITHIN_S = 3.0
 """The timeout of one request in the background."""
@@ -35,5 +35,5 @@ class StoreClient(Protocol):
 
 
 def begin_run(client: StoreClient, map: StoreMap) -> OperationRun:
-    context = PollingContext(map, client.health, wall_ms=client.now_ms, random=client.random)
+    context = OperationContext(map, client.health, wall_ms=client.now_ms, random=client.random)
     return context.begin(client.health.now() + WITHIN_S)

@@ -18,9 +18,9 @@ from ..data.map import StoreMap
 from ..data.record import ABSENT, COPY_WRITERS, KEPT, MOST, NONE, Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import Answers, NodeRequests, Operation, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
-from .polling import OperationRun
-from .read_poll import QuorumPoll, ReadPoll
-from .write_polls import WritePoll
+from .operation_run import OperationRun
+from .read_tally import QuorumTally, ReadTally
+from .write_tallies import WriteTally
 
 FIRST_WAIT_S = 1.0
 """How long an update waits for the primary. If a merely slow one were passed over, updates could conflict."""
@@ -70,7 +70,7 @@ def update(
                 return None
             record = record._replace(fence=WriteStamp(stamp.token, stamp.counter + 1, 0))
             if (yield from _write_to(run, first, key, record)):
-                copies = _CopyPoll(key, record, first)
+                copies = _CopyTally(key, record, first)
                 yield from run.settle(copies)
                 if not copies.settled:
                     raise run.failed(OutcomeUnknown, "too few nodes have confirmed it", copies)
@@ -95,28 +95,28 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
         context.passed_over = frozenset(name for name in context.passed_over if not health.is_well(name))
         skipped = context.passed_over.union(health.barred, filter(health.ages.is_outdated, names))
         able = [name for name in names if name not in skipped] or names
-        poll = _CopiesPoll(key, able)
+        tally = _CopiesTally(key, able)
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
-        yield from context.begin(health.now() + wait_s).settle(poll)
-        if poll.settled:
-            return able[0], poll.found[0]
+        yield from context.begin(health.now() + wait_s).settle(tally)
+        if tally.settled:
+            return able[0], tally.found[0]
         if len(able) == 1 or run.left_s <= 0:
-            raise run.failed(Unavailable, "no node answered", poll)
+            raise run.failed(Unavailable, "no node answered", tally)
         context.passed_over |= {able[0]}
 
 
 def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> Operation[bool]:
     """Return whether the node accepted the record. Raise `OutcomeUnknown` if a reply was lost."""
-    poll = _NodeWrite(name, key, record)
-    yield from run.settle(poll)
-    if poll.accepted is None or (poll.unknown and not poll.accepted):
+    tally = _NodeWrite(name, key, record)
+    yield from run.settle(tally)
+    if tally.accepted is None or (tally.unknown and not tally.accepted):
         raise run.failed(
-            OutcomeUnknown, "the value may or may not have been written, since a node did not answer", poll
+            OutcomeUnknown, "the value may or may not have been written, since a node did not answer", tally
         )
-    return poll.accepted
+    return tally.accepted
 
 
-class _CopiesPoll(ReadPoll):
+class _CopiesTally(ReadTally):
     """A read of one key that needs the first of ``names``, and waits briefly in case the others have a newer value."""
 
     hedges = False
@@ -156,7 +156,7 @@ class _CopiesPoll(ReadPoll):
         return set() if self.settled else {self._names[0]}
 
 
-class _NodeWrite(QuorumPoll):
+class _NodeWrite(QuorumTally):
     """A write of one record to one node."""
 
     # Resending is the last resort, because it can leave the outcome unknown.
@@ -202,7 +202,7 @@ class _NodeWrite(QuorumPoll):
         return set() if self.settled else {self._name}
 
 
-class _CopyPoll(WritePoll):
+class _CopyTally(WriteTally):
     """A write to the other replicas of a record that the primary has stored. The primary counts towards the quorum."""
 
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:

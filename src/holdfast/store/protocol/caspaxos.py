@@ -19,8 +19,8 @@ from collections.abc import Callable
 from ...errors import OutcomeUnknown, StaleToken, Unavailable
 from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp, newest_of
 from ..data.requests import Operation
-from .polling import OperationRun
-from .write_polls import VoteCount
+from .operation_run import OperationRun
+from .write_tallies import VoteCount
 
 
 class ConditionalWrite:
@@ -85,10 +85,10 @@ def read(
         raised = seen._replace(token=token or 0)
         keeps_version = raised > seen and raised >= highest
         fence = raised if keeps_version else context.next_stamp(highest, token)
-        poll = yield from run.promise(key, fence)
-        votes, known = poll.votes, list(poll.promised.values())
+        tally = yield from run.promise(key, fence)
+        votes, known = tally.votes, list(tally.promised.values())
         if votes.won:
-            newest, agreed = poll.newest
+            newest, agreed = tally.newest
             if agreed and token in (None, newest.stamp.token):
                 return newest
             if not keeps_version or newest.stamp.version == seen.version:
@@ -108,10 +108,10 @@ def rewrite(run: OperationRun, key: RecordKey, highest: WriteStamp, awaited: fro
     """Write the newest record of ``key`` again above ``highest``, after hearing the ``awaited`` nodes."""
     while True:
         fence = run.context.next_stamp(highest)
-        poll = yield from run.promise(key, fence, awaited)
-        votes = poll.votes
+        tally = yield from run.promise(key, fence, awaited)
+        votes = tally.votes
         if votes.won and awaited.isdisjoint(votes.no):
-            record = run.context.rewritten(poll.newest[0], fence)
+            record = run.context.rewritten(tally.newest[0], fence)
             (votes,) = yield from run.write_back([(key, record)])
             if votes.won:
                 return record
@@ -136,10 +136,10 @@ def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest:
     context = run.context
     while True:
         fence = context.next_stamp(highest, change.token)
-        poll = yield from run.promise(key, fence)
-        votes = poll.votes
+        tally = yield from run.promise(key, fence)
+        votes = tally.votes
         if votes.won:
-            newest, agreed = poll.newest
+            newest, agreed = tally.newest
             if change.may_replace(newest):
                 record = Record(fence, change.value, change.expires_ms, fence)
             elif change.conflict and agreed and not change.may_be_stored:

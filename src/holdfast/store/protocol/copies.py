@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp, newest_of
 from ..data.requests import Operation
-from .polling import OperationRun
+from .operation_run import OperationRun
 
 WRITTEN, SAME, KEPT = "written", "same", "kept"
 """The outcomes of importing a key: it was stored, the store had that value, or the key was left alone."""

@@ -20,11 +20,11 @@ from ..data.map import StoreMap
 from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp, newest_of
 from ..data.requests import Operation
 from ..transport.node_health import NodeHealth
-from . import cache_updates, caspaxos, turns
+from . import cache_updates, caspaxos, update_queue
 from . import copies as copies_of
 from .copies import CopyRules
-from .polling import OperationRun, PollingContext
-from .write_polls import VoteCount
+from .operation_run import OperationContext, OperationRun
+from .write_tallies import VoteCount
 
 SAME_MS = -1
 """The ``expires_ms`` by which a compare-and-set keeps the key's expiry time."""
@@ -53,7 +53,7 @@ class RegisterProtocol:
         random: Callable[[], float],
         fail_fast: bool = False,
     ) -> None:
-        self._context = PollingContext(map, health, wall_ms=wall_ms, random=random, fail_fast=fail_fast)
+        self._context = OperationContext(map, health, wall_ms=wall_ms, random=random, fail_fast=fail_fast)
         self.wall_ms = wall_ms
         # The last counter that this client took from the clock. The next one has to be higher.
         self._last_counter = 0
@@ -207,13 +207,13 @@ class RegisterProtocol:
 
         write = caspaxos.ConditionalWrite(None, 0, expects=expects)
         record_key, run = RecordKey(self.map.partition(key), key), self._context.begin(until)
-        turn = yield from turns.take(run, record_key)
+        turn = yield from update_queue.take(run, record_key)
         try:
             record = yield from caspaxos.write(run, record_key, write, highest)
         except Exception:
-            yield from turns.end(turn)
+            yield from update_queue.end(turn)
             raise
-        yield from turns.end(turn)
+        yield from update_queue.end(turn)
         return None if write.conflict else record
 
     def copy_in(

@@ -19,7 +19,7 @@ import pytest
 import holdfast
 from holdfast import doctor
 from holdfast.engines import engine_for
-from holdfast.engines.document import line, news
+from holdfast.engines.document import advisory_waits, observed_queues
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.mysql import MySqlServer
@@ -197,7 +197,7 @@ def wait_in_threads(account: Account, threads: ThreadPoolExecutor, clients: list
 def test_a_waiter_without_its_advisory_lock_polls(
     mysql_session: MySqlServer, account: Account, monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
-    monkeypatch.setattr(news, "WAITING_S", 3600)  # otherwise a waiter looks after 10 s in any case
+    monkeypatch.setattr(observed_queues, "WAITING_S", 3600)  # otherwise a waiter looks after 10 s in any case
     failed, connect = threading.Event(), MySqlStore.advisory_locks
 
     def advisory_locks(store: MySqlStore, timeout_s: float) -> Any:
@@ -226,8 +226,8 @@ def test_a_waiter_without_its_advisory_lock_polls(
 def test_a_long_queue_needs_one_connection_for_most_waiters_and_gives_all_back(
     account: Account, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(line, "NEAR", 2)
-    monkeypatch.setattr(line, "IDLE_S", 0.05)
+    monkeypatch.setattr(advisory_waits, "NEAR", 2)
+    monkeypatch.setattr(advisory_waits, "IDLE_S", 0.05)
     monkeypatch.setattr(pool, "SPARE_S", 0.05)
     with contextlib.ExitStack() as stack:
         holder, *waiters = (stack.enter_context(holdfast.connect(account.url)) for _ in range(6))

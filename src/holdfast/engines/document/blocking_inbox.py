@@ -1,6 +1,6 @@
 """Sends signals between the clients of a store that can wait for a document to change.
 
-Each client has one document as its inbox, the *bell*. Others append signals to it, one a line. The client waits for
+Each client has one document as its inbox. Others append signals to it, one a line. The client waits for
 it, reads it and deletes it. The first line has the id of the latest write, and the date of the first.
 """
 
@@ -16,17 +16,17 @@ from .steps import Ask, Call, Steps
 from .store import Document
 
 ATTEMPTS = 3
-"""How often a client tries to write to a bell that others write to as well."""
+"""How often a client tries to write to an inbox that others write to as well."""
 
 UNHEARD_S = 60.0
-"""The age at which anybody may delete a bell, and the time between two sweeps. A wrong clock costs only a signal."""
+"""The age at which anybody may delete an inbox, and the time between two sweeps. A wrong clock costs only a signal."""
 
 SWEPT = 16
-"""How many bells one sweep reads at most."""
+"""How many inboxes one sweep reads at most."""
 
 
-def ring(ask: Ask, new_id: Callable[[], str], wall: float, inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Append ``signals`` to a client's bell. Errors are ignored, because clients also poll."""
+def send(ask: Ask, new_id: Callable[[], str], wall: float, inbox: str, signals: Sequence[Signal]) -> Steps[None]:
+    """Append ``signals`` to a client's inbox. Errors are ignored, because clients also poll."""
     key, lines = inbox_key(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
     earlier, version, date = "", None, wall
     with contextlib.suppress(HoldfastError):
@@ -40,13 +40,13 @@ def ring(ask: Ask, new_id: Callable[[], str], wall: float, inbox: str, signals: 
                 earlier, version, date = found.text.partition("\n")[2], found.version, _date(found)
 
 
-def signals_in(bell: Document) -> list[Signal]:
-    """Return the signals in a bell."""
-    return [Signal(kind, key) for kind, _, key in (line.partition(" ") for line in bell.text.splitlines()[1:])]
+def signals_in(inbox: Document) -> list[Signal]:
+    """Return the signals in an inbox."""
+    return [Signal(kind, key) for kind, _, key in (line.partition(" ") for line in inbox.text.splitlines()[1:])]
 
 
 def remove(key: str, timeout_s: float, wall: float | None = None) -> Steps[bool]:
-    """Delete a bell, or with ``wall`` only one that is old by then. Return whether the store has answered."""
+    """Delete an inbox, or with ``wall`` only one that is old by then. Return whether the store has answered."""
     found = yield Call("read", (key,), timeout_s)
     if isinstance(found, Document) and (wall is None or abs(wall - _date(found)) > UNHEARD_S):
         found = yield Call("delete", (key, found.version), timeout_s)
@@ -54,13 +54,13 @@ def remove(key: str, timeout_s: float, wall: float | None = None) -> Steps[bool]
 
 
 def sweep(own: str, timeout_s: float, wall: float) -> Steps[None]:
-    """Delete old bells other than ``own``. Their clients have died, or do not listen."""
+    """Delete old inboxes other than ``own``. Their clients have died, or do not listen."""
     keys = yield Call("list", (inbox_key(""), ""), timeout_s)
     for key in () if isinstance(keys, Exception) else keys[:SWEPT]:
         if key != own and not (yield from remove(key, timeout_s, wall)):
             return
 
 
-def _date(bell: Document) -> float:
-    date = bell.text.partition("\n")[0].partition(" ")[2]
+def _date(inbox: Document) -> float:
+    date = inbox.text.partition("\n")[0].partition(" ")[2]
     return float(date) if date.isdecimal() else 0.0  # earlier releases write none

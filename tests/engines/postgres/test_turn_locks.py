@@ -13,7 +13,7 @@ import pytest
 
 import holdfast
 from holdfast._runtime.threads import ThreadMailbox
-from holdfast.engines.postgres import turns
+from holdfast.engines.postgres import turn_locks as turns
 from holdfast.engines.postgres.connecting import ready_sockets
 from holdfast.engines.postgres.schema import LEAVE
 from holdfast.engines.postgres.system import REAL, System

@@ -50,7 +50,7 @@ class _Turns:
         self.since = since
 
 
-class WriteTurns:
+class WriteSharing:
     """The updates that one client is making or waiting to make."""
 
     def __init__(self, clock: Callable[[], float]) -> None:

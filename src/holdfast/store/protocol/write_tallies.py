@@ -18,7 +18,7 @@ from ..data.requests import (
     WriteReply,
 )
 from ..transport.node_health import NodeHealth
-from .read_poll import QuorumPoll
+from .read_tally import QuorumTally
 
 KeyedRecord = tuple[RecordKey, Record]
 
@@ -103,7 +103,7 @@ class VoteCount:
             self._may_have.discard(name)
 
 
-class WritePoll(QuorumPoll):
+class WriteTally(QuorumTally):
     """A quorum write of some records. For a node that is down or full, another one gets hints."""
 
     def __init__(self, records: Sequence[KeyedRecord]) -> None:
@@ -225,7 +225,7 @@ class WritePoll(QuorumPoll):
         return {name for votes in pending for name in votes.names if name not in votes.yes}
 
 
-class FencePoll(QuorumPoll):
+class FenceTally(QuorumTally):
     """The prepare phase of Paxos. It asks for a quorum's promises, and waits for the ``awaited`` nodes as well."""
 
     def __init__(self, key: RecordKey, fence: WriteStamp, awaited: frozenset[str]) -> None:

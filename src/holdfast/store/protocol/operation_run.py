@@ -1,7 +1,7 @@
-"""Repeats the requests of a `QuorumPoll` until enough nodes have answered, and builds the error if time runs out.
+"""Repeats the requests of a `QuorumTally` until enough nodes have answered, and builds the error if time runs out.
 
 The pauses grow, and retries stay within the client's budget. If a node reports a later epoch, the client loads the new
-map and starts the poll again.
+map and starts the tally again.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from ..data.marker import VOTES_HOLD_S
 from ..data.record import GRACE_MS, Record, RecordKey, WriteStamp, client_writer, highest_stamp
 from ..data.requests import OUT_OF_MEMORY, Answers, FetchNewMap, NodeRequests, Operation, ProbeNode, Round, all_answered
 from ..transport.node_health import NodeHealth
-from .read_poll import ForgotData, QuorumPoll, ReadPoll
-from .write_polls import FencePoll, KeyedRecord, VoteCount, WritePoll
+from .read_tally import ForgotData, QuorumTally, ReadTally
+from .write_tallies import FenceTally, KeyedRecord, VoteCount, WriteTally
 
 FIRST_PAUSE_S, MOST_PAUSE_S = 0.004, 0.1
 
@@ -36,7 +36,7 @@ PARTLY_S = 0.5
 """With ``fail_fast``: the timeout for a key that has some nodes down, but can still reach a quorum."""
 
 
-class PollingContext:
+class OperationContext:
     """What all operations of one client share."""
 
     def __init__(
@@ -122,7 +122,7 @@ class PollingContext:
 class OperationRun:
     """One operation in progress, such as a get. It repeats its requests until the deadline ``until``."""
 
-    def __init__(self, context: PollingContext, until: float, without: frozenset[str] = frozenset()) -> None:
+    def __init__(self, context: OperationContext, until: float, without: frozenset[str] = frozenset()) -> None:
         self.context = context
         self._health = context.health
         self._until = until
@@ -134,27 +134,27 @@ class OperationRun:
     ) -> Operation[list[dict[str, Record]]]:
         """Read each key from a quorum of its nodes, leaving out leftovers. Raise `Unavailable` if too few answer."""
         self.check_reachable(keys, self.context.map.read)
-        poll = ReadPoll(keys, heads=heads, spread=spread)
-        yield from self.settle(poll)
-        if not poll.settled:
-            raise self.failed(Unavailable, "too few nodes answered", poll)
-        for doubted, indexes in self._doubts(keys, poll.found, poll).items():
+        tally = ReadTally(keys, heads=heads, spread=spread)
+        yield from self.settle(tally)
+        if not tally.settled:
+            raise self.failed(Unavailable, "too few nodes answered", tally)
+        for doubted, indexes in self._doubts(keys, tally.found, tally).items():
             with suppress(Unavailable, Misuse):
                 found = yield from self._ask_others(doubted).read([keys[index] for index in indexes], heads=heads)
                 for index, records in zip(indexes, found, strict=True):
-                    poll.found[index] = above(records, highest_stamp(poll.found[index].values()))
-        return poll.found
+                    tally.found[index] = above(records, highest_stamp(tally.found[index].values()))
+        return tally.found
 
     def _doubts(
-        self, keys: Sequence[RecordKey], found: Sequence[dict[str, Record]], poll: QuorumPoll
+        self, keys: Sequence[RecordKey], found: Sequence[dict[str, Record]], tally: QuorumTally
     ) -> dict[frozenset[str], list[int]]:
         """`sift` the records of each key, and return the indexes of the undecided keys by the doubted nodes."""
         map, now_ms = self.context.map, self.context.wall_ms()
-        if not may_have_leftovers(map, poll.witnesses.values(), now_ms):
+        if not may_have_leftovers(map, tally.witnesses.values(), now_ms):
             return {}
         doubts: dict[frozenset[str], list[int]] = defaultdict(list)
         for index, key in enumerate(keys):
-            if doubted := sift(map, map.sets(key.partition), found[index], poll.witnesses, poll.ages, now_ms):
+            if doubted := sift(map, map.sets(key.partition), found[index], tally.witnesses, tally.ages, now_ms):
                 doubts[doubted].append(index)
         return doubts
 
@@ -168,15 +168,15 @@ class OperationRun:
         If too few nodes answer, raise `Unavailable` if nothing was written, and otherwise `OutcomeUnknown`.
         """
         self.check_reachable((key for key, _ in records), self.context.map.write)
-        poll = WritePoll(records)
-        yield from self.settle(poll)
-        if not poll.settled:
-            if all(votes.nowhere for votes in poll.votes):
-                raise self.failed(Unavailable, "nothing was written, since no node accepted it", poll)
+        tally = WriteTally(records)
+        yield from self.settle(tally)
+        if not tally.settled:
+            if all(votes.nowhere for votes in tally.votes):
+                raise self.failed(Unavailable, "nothing was written, since no node accepted it", tally)
             raise self.failed(
-                OutcomeUnknown, "the value may or may not have been written, since too few nodes confirmed it", poll
+                OutcomeUnknown, "the value may or may not have been written, since too few nodes confirmed it", tally
             )
-        return poll.votes
+        return tally.votes
 
     def write_back(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
         """Write back the newest records that a read has found. Raise `Unavailable` if too few nodes answer."""
@@ -188,17 +188,19 @@ class OperationRun:
                 f"to the nodes that lack it): {unknown}"
             ) from None
 
-    def promise(self, key: RecordKey, fence: WriteStamp, awaited: frozenset[str] = frozenset()) -> Operation[FencePoll]:
+    def promise(
+        self, key: RecordKey, fence: WriteStamp, awaited: frozenset[str] = frozenset()
+    ) -> Operation[FenceTally]:
         """Raise the fence of ``key`` on a quorum of its nodes. Raise `Unavailable` if too few answer."""
         self.check_reachable((key,), self.context.map.write)
-        poll = FencePoll(key, fence, awaited - self._without)
-        yield from self.settle(poll)
-        if not poll.settled:
-            raise self.failed(Unavailable, "too few nodes answered", poll)
-        for doubted in self._doubts([key], [poll.promised], poll) if poll.votes.won else ():
+        tally = FenceTally(key, fence, awaited - self._without)
+        yield from self.settle(tally)
+        if not tally.settled:
+            raise self.failed(Unavailable, "too few nodes answered", tally)
+        for doubted in self._doubts([key], [tally.promised], tally) if tally.votes.won else ():
             with suppress(Unavailable, Misuse):
                 return (yield from self._ask_others(doubted).promise(key, fence))
-        return poll
+        return tally
 
     def pause(self) -> Operation[None]:
         """Wait for a random time, longer at each call, so that conflicting clients do not retry together."""
@@ -211,7 +213,7 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """With ``fail_fast``, shorten the deadline by `PollingContext.try_s`, or raise `Unavailable` at once."""
+        """With ``fail_fast``, shorten the deadline by `OperationContext.try_s`, or raise `Unavailable` at once."""
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
             if try_s == 0:
@@ -222,39 +224,39 @@ class OperationRun:
             if try_s is not None:
                 self._until = min(self._until, self._health.now() + try_s)
 
-    def settle(self, poll: QuorumPoll) -> Operation[None]:
-        """Repeat the requests of ``poll`` until it is settled or time runs out. The caller has to check which."""
+    def settle(self, tally: QuorumTally) -> Operation[None]:
+        """Repeat the requests of ``tally`` until it is settled or time runs out. The caller has to check which."""
         context, health = self.context, self._health
         map, began, tries = context.map, health.now(), 0
-        poll.ages, poll.now_ms, poll.without = health.ages, context.wall_ms, self._without
-        poll.begin(map)
+        tally.ages, tally.now_ms, tally.without = health.ages, context.wall_ms, self._without
+        tally.begin(map)
         while True:
-            requests = poll.requests(health)
-            try_s = health.try_s(requests) * poll.patience * LONGER ** min(tries, 4)
+            requests = tally.requests(health)
+            try_s = health.try_s(requests) * tally.patience * LONGER ** min(tries, 4)
             within_s = min(try_s, max(0.0, self.left_s))
-            hedge = partial(self._hedge, poll) if poll.hedges else None
+            hedge = partial(self._hedge, tally) if tally.hedges else None
             hedge_after_s = max((health.usual_s(name) for name in requests), default=0.0) if hedge else 0.0
-            answers: Answers = yield Round(requests, poll.enough, within_s, hedge, hedge_after_s)
-            poll.enough(answers)
-            poll.end()
-            suspects = health.ages.suspects(poll.witnesses)
-            too_old = bool(suspects) and (yield from self._heard_outdated(poll, suspects))
+            answers: Answers = yield Round(requests, tally.enough, within_s, hedge, hedge_after_s)
+            tally.enough(answers)
+            tally.end()
+            suspects = health.ages.suspects(tally.witnesses)
+            too_old = bool(suspects) and (yield from self._heard_outdated(tally, suspects))
             too_old = too_old or health.now() - began > VOTES_HOLD_S
-            if poll.settled and not too_old:
+            if tally.settled and not too_old:
                 return
             if self.left_s <= 0:
-                self._give_up(poll, map)
+                self._give_up(tally, map)
                 return
-            if poll.later_epoch:
-                context.map = newer(context.map, (yield FetchNewMap(poll.later_epoch)))
-                if context.map.is_static and context.map.epoch < poll.later_epoch:
+            if tally.later_epoch:
+                context.map = newer(context.map, (yield FetchNewMap(tally.later_epoch)))
+                if context.map.is_static and context.map.epoch < tally.later_epoch:
                     raise Misuse(
                         f"the nodes of the store {map.name!r} were changed, so the node list passed to this "
                         "client is out of date. To load the current list automatically, use "
                         f"ShardedStore(holdfast.connect(URL), name={map.name!r})"
                     )
-                poll.known_epoch, poll.later_epoch = poll.later_epoch, 0
-            if full := [name for name, trouble in poll.troubles.items() if OUT_OF_MEMORY in str(trouble)]:
+                tally.known_epoch, tally.later_epoch = tally.later_epoch, 0
+            if full := [name for name, trouble in tally.troubles.items() if OUT_OF_MEMORY in str(trouble)]:
                 # A probe frees expired values, and this client may send no others.
                 probes = dict.fromkeys(full, (ProbeNode(map.origin, False, context.wall_ms()),))
                 yield Round(probes, partial(all_answered, len(full)), min(try_s, max(0.0, self.left_s)))
@@ -262,36 +264,36 @@ class OperationRun:
                 yield from self.pause()
                 if self.left_s <= 0:
                     # A retry could take effect although its reply would come too late.
-                    self._give_up(poll, map)
+                    self._give_up(tally, map)
                     return
             tries += 1
             if too_old or context.map is not map:
                 map, began = context.map, health.now()
-                poll.begin(map)
+                tally.begin(map)
 
-    def _heard_outdated(self, poll: QuorumPoll, suspects: frozenset[str]) -> Operation[bool]:
-        """Return whether ``poll`` has counted the records of a node that turns out to be outdated."""
+    def _heard_outdated(self, tally: QuorumTally, suspects: frozenset[str]) -> Operation[bool]:
+        """Return whether ``tally`` has counted the records of a node that turns out to be outdated."""
         map, health = self.context.map, self._health
         within_s = max(0.0, min(health.try_s(map.servers), self.left_s))
         outdated = yield from health.ages.outdated_among(suspects, map, within_s)
-        poll.troubles.update({name: away_too_long(name) for name in outdated})
+        tally.troubles.update({name: away_too_long(name) for name in outdated})
         return bool(outdated)
 
-    def _give_up(self, poll: QuorumPoll, map: StoreMap) -> None:
+    def _give_up(self, tally: QuorumTally, map: StoreMap) -> None:
         self.context.give_up()
-        poll.begin(map)
+        tally.begin(map)
 
-    def _hedge(self, poll: QuorumPoll, _: Answers) -> NodeRequests:
-        return poll.hedge(self._health) if self._health.may_retry() else NO_REQUESTS
+    def _hedge(self, tally: QuorumTally, _: Answers) -> NodeRequests:
+        return tally.hedge(self._health) if self._health.may_retry() else NO_REQUESTS
 
     @property
     def left_s(self) -> float:
         return self._until - self._health.now()
 
-    def failed(self, kind: type[HoldfastError], what: str, poll: QuorumPoll) -> HoldfastError:
-        """Return the error for a poll without a quorum, with the reason of each node that is lacking."""
+    def failed(self, kind: type[HoldfastError], what: str, tally: QuorumTally) -> HoldfastError:
+        """Return the error for a tally without a quorum, with the reason of each node that is lacking."""
         map = self.context.map
-        troubles = {name: poll.troubles.get(name) for name in sorted(poll.lacking)}
+        troubles = {name: tally.troubles.get(name) for name in sorted(tally.lacking)}
         if kind is Unavailable and any(isinstance(trouble, Misuse) for trouble in troubles.values()):
             kind = Misuse  # A node is misconfigured, so retrying would not help.
         reasons = [str(trouble) for trouble in troubles.values() if trouble is not None]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ...errors import Unavailable
 from ..data.record import RecordKey
 from ..data.requests import Answers, EndTurn, Operation, Round, TakeTurn
-from .polling import OperationRun
+from .operation_run import OperationRun
 
 TURN_MS = 1000
 """How long a turn lasts at most. An update normally needs only two rounds."""

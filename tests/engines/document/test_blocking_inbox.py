@@ -1,4 +1,4 @@
-"""Bells that nobody hears do not stay in the store."""
+"""Inboxes that nobody hears do not stay in the store."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 
 import holdfast
 from holdfast._transport.operations import run
-from holdfast.engines.document import bells
+from holdfast.engines.document import blocking_inbox
 from holdfast.engines.document.links import call_store
 from holdfast.engines.document.steps import Call
 from holdfast.engines.document.stores.memory import MemoryStore
@@ -19,10 +19,13 @@ def ring(store: MemoryStore, inbox: str, wall: float) -> None:
     def ask(method: str, *args: object):  # type: ignore[no-untyped-def]
         return (yield Call(method, args, 1))
 
-    run(bells.ring(ask, lambda: "id", wall, inbox, [Signal(WANTED, "claim")]), lambda call: call_store(store, call))
+    run(
+        blocking_inbox.send(ask, lambda: "id", wall, inbox, [Signal(WANTED, "claim")]),
+        lambda call: call_store(store, call),
+    )
 
 
-def test_a_holder_that_never_listened_deletes_its_bell_when_it_is_closed() -> None:
+def test_a_holder_that_never_listened_deletes_its_inbox_when_it_is_closed() -> None:
     store = MemoryStore()
     with holdfast.connect(store, patience_s=60) as hf, hf.lock("x"):
         (inbox,) = store.read(store.list("queue.", "", 1)[0], 1).text.split('"inbox":"')[1:]  # type: ignore[union-attr]
@@ -30,10 +33,10 @@ def test_a_holder_that_never_listened_deletes_its_bell_when_it_is_closed() -> No
     assert store.list("bell.", "", 1) == []
 
 
-def test_a_waiter_deletes_the_old_bells_of_others_and_leaves_the_new_ones() -> None:
+def test_a_waiter_deletes_the_old_inboxes_of_others_and_leaves_the_new_ones() -> None:
     store, now = MemoryStore(), time.time()
     ring(store, "-new", now)
-    for wall in (now - 3600, now):  # ringing again does not make a bell younger
+    for wall in (now - 3600, now):  # writing again does not make an inbox younger
         ring(store, "-old", wall)
     store.write("bell.-undated", "id\nwanted claim\n", None, 1)
     with holdfast.connect(store, patience_s=60) as one, holdfast.connect(store, patience_s=60) as other:
@@ -43,4 +46,4 @@ def test_a_waiter_deletes_the_old_bells_of_others_and_leaves_the_new_ones() -> N
             eventually(lambda: store.read("bell.-undated", 1) is None)
         waiter.join()
     assert store.list("bell.-", "", 1) == ["bell.-new"]
-    assert bells.signals_in(store.read("bell.-new", 1)) == [Signal(WANTED, "claim")]  # type: ignore[arg-type]
+    assert blocking_inbox.signals_in(store.read("bell.-new", 1)) == [Signal(WANTED, "claim")]  # type: ignore[arg-type]

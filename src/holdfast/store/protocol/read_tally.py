@@ -49,7 +49,7 @@ class LaterEpoch(Exception):
         self.epoch = epoch
 
 
-class QuorumPoll:
+class QuorumTally:
     """A read or write that is sent to the nodes of some keys, and repeated until a quorum has answered."""
 
     hedges = False
@@ -58,7 +58,7 @@ class QuorumPoll:
     patience = 1
     """The timeout of each attempt, as a multiple of the usual one."""
 
-    # The run that settles the poll sets these three.
+    # The run that settles the tally sets these three.
     ages: NodeAges
     now_ms: Callable[[], int]
     without: frozenset[str]
@@ -67,16 +67,16 @@ class QuorumPoll:
         self.later_epoch = 0
         """The later epoch that a node has reported, until the map is reloaded. Otherwise 0."""
         self.known_epoch = 0
-        """The latest epoch whose map this poll has tried to load, so that it does not pause twice for it."""
+        """The latest epoch whose map this tally has tried to load, so that it does not pause twice for it."""
         self.troubles: dict[str, Exception] = {}
         """Why each node's last reply did not count."""
         self._counted: set[str] = set()  # in the present attempt
 
     def begin(self, map: StoreMap) -> None:
-        """Start or restart the poll with ``map``, discarding all earlier replies."""
+        """Start or restart the tally with ``map``, discarding all earlier replies."""
         self._map = map
         self.witnesses: dict[str, int] = {}
-        """The nodes whose records this poll relies on, each with the ``compared_ms`` of its answer."""
+        """The nodes whose records this tally relies on, each with the ``compared_ms`` of its answer."""
 
     def requests(self, health: NodeHealth) -> NodeRequests:
         """Return the requests of the next attempt."""
@@ -87,7 +87,7 @@ class QuorumPoll:
         return {}
 
     def enough(self, answers: Answers) -> bool:
-        """Count the new answers. Return whether the poll is settled, or a node has reported a later epoch."""
+        """Count the new answers. Return whether the tally is settled, or a node has reported a later epoch."""
         for name, answer in answers.items():
             if name not in self._counted:
                 self._counted.add(name)
@@ -144,7 +144,7 @@ class QuorumPoll:
         return True
 
 
-class ReadPoll(QuorumPoll):
+class ReadTally(QuorumTally):
     """A quorum read of some keys."""
 
     hedges = True

@@ -17,7 +17,7 @@ from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
 from ...errors import HoldfastError
 from ...model import Turnstile
-from .news import GROWTH, WAITING_S
+from .observed_queues import GROWTH, WAITING_S
 from .store import AdvisoryLocks
 
 log = get_logger("holdfast.document")
@@ -37,12 +37,12 @@ NEAR = 16
 LEAST_PAUSE_S = 0.001
 
 
-class LinePlace(NamedTuple):
+class WaitingClaim(NamedTuple):
     turnstile: Turnstile
     claim_id: str
 
 
-class Line:
+class AdvisoryWaits:
     """A thread that wakes one waiting claim of a client when the claim just ahead of it leaves.
 
     ``ahead`` returns the id of the claim ahead, or '' if the given one is not waiting. ``look`` reads a queue, and
@@ -59,12 +59,12 @@ class Line:
         self._ahead = ahead
         self._look = look
         self._mutex = threading.RLock()  # reentrant, because a signal handler may release a lock
-        self._place: LinePlace | None = None
+        self._place: WaitingClaim | None = None
         self._has_left = self._is_closed = False
         self._is_idle = False
         """Whether the thread is done with the place, so that `leave` may use the connection."""
         self._locks: AdvisoryLocks | None = None
-        self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
+        self._places: ThreadQueue[WaitingClaim | None] = ThreadQueue()
         self._connect_at = 0.0
         self._left: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
@@ -76,10 +76,10 @@ class Line:
                 return self._place.claim_id == claim_id
             if waiters_ahead >= NEAR and self._locks is None:
                 return False
-            self._place, self._has_left, self._is_idle = LinePlace(turnstile, claim_id), False, False
+            self._place, self._has_left, self._is_idle = WaitingClaim(turnstile, claim_id), False, False
             self._places.put(self._place)
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="holdfast-line", daemon=True)
+                self._thread = threading.Thread(target=self._run, name="holdfast-advisory", daemon=True)
                 self._thread.start()
             return True
 
@@ -110,7 +110,7 @@ class Line:
         if locks is not None:
             locks.close()
 
-    def _next_place(self) -> LinePlace | None:
+    def _next_place(self) -> WaitingClaim | None:
         while True:
             try:
                 return self._places.get(None if self._locks is None else IDLE_S)
@@ -135,7 +135,7 @@ class Line:
                 self._release()
         self._drop_connection()
 
-    def _follow(self, place: LinePlace) -> None:
+    def _follow(self, place: WaitingClaim) -> None:
         """Block until the claim is admitted or has left."""
         last, since = "", 0.0
         while not self._has_left and not self._is_closed and (ahead := self._ahead(*place)):

@@ -5,29 +5,29 @@ from __future__ import annotations
 import threading
 from unittest import mock
 
-from holdfast.engines.document.line import Line
+from holdfast.engines.document.advisory_waits import AdvisoryWaits
 from tests.support.document_clients import LOCK
 
 
 def test_a_claim_that_leaves_just_as_the_thread_is_done_is_released_once() -> None:
     aheads, locks, has_left = iter(["ahead"]), mock.Mock(), threading.Event()
-    line = Line(lambda timeout_s: locks, lambda *place: next(aheads, ""), lambda turnstile: None)
+    waits = AdvisoryWaits(lambda timeout_s: locks, lambda *place: next(aheads, ""), lambda turnstile: None)
 
     class Mutex:
-        """Lets the claim leave when the line's thread first unlocks it."""
+        """Lets the claim leave when the thread first unlocks it."""
 
         def __enter__(self) -> None:
             pass
 
         def __exit__(self, *error: object) -> None:
-            if threading.current_thread() is line._thread and not has_left.is_set():
+            if threading.current_thread() is waits._thread and not has_left.is_set():
                 has_left.set()
-                line.leave("a")
+                waits.leave("a")
 
-    line._mutex = Mutex()  # type: ignore[assignment]
-    assert line.join(LOCK, "a", 0)
+    waits._mutex = Mutex()  # type: ignore[assignment]
+    assert waits.join(LOCK, "a", 0)
     assert has_left.wait(60)
-    line._places.put(None)
-    assert line._thread is not None
-    line._thread.join(60)
+    waits._places.put(None)
+    assert waits._thread is not None
+    waits._thread.join(60)
     assert locks.release.call_count == 1

@@ -53,7 +53,7 @@ class _Watched:
 
     turnstile: Turnstile
     follows: bool = False
-    """Whether the `WakingLine` wakes this client."""
+    """Whether the `Waker` wakes this client."""
     is_followed: bool = False
     """Whether the store pushes the changes of this queue."""
     places: dict[str, _WatchedClaim] = field(default_factory=dict[str, _WatchedClaim])
@@ -80,15 +80,15 @@ class QueueFollower(Protocol):
     def unfollow(self, turnstile: Turnstile) -> None: ...
 
 
-class WakingLine(Protocol):
-    """Wakes a waiter when the claim ahead of it leaves. See `line.Line`."""
+class Waker(Protocol):
+    """Wakes a waiter when the claim ahead of it leaves. See `AdvisoryWaits`."""
 
     def join(self, turnstile: Turnstile, claim_id: str, waiters_ahead: int) -> bool: ...
 
     def leave(self, claim_id: str) -> None: ...
 
 
-class News:
+class ObservedQueues:
     """What one client knows of the queues that concern it.
 
     ``woken`` says whether the store can wake waiters. ``nudge(at)`` has `due` called by the time ``at``.
@@ -104,7 +104,7 @@ class News:
         nudge: Callable[[float], None],
     ) -> None:
         self.deliver: Deliver | None = None
-        self.line: WakingLine | None = None
+        self.waker: Waker | None = None
         self.follower: QueueFollower | None = None
         self.least_s = 0.001
         """The shortest pause between two polls. The client sets it to twice the time of a read."""
@@ -221,8 +221,8 @@ class News:
                 if not entry.admitted:
                     if claim_id in watched.places:
                         waits = True
-                        if self.deliver is not None and self.line is not None and queue.turnstile.capacity == 1:
-                            watched.follows = self.line.join(queue.turnstile, claim_id, ahead)
+                        if self.deliver is not None and self.waker is not None and queue.turnstile.capacity == 1:
+                            watched.follows = self.waker.join(queue.turnstile, claim_id, ahead)
                         pauses.append(self._waiting_pause_s(watched, ahead, now))
                         break
                     ahead += 1
@@ -244,8 +244,8 @@ class News:
         if self._woken or watched.follows:
             return 5 * WAITING_S
         pause_s = max(GROWTH * (now - watched.moved_at), watched.pace_s * ahead / 2)
-        if self.line is not None and ahead:
-            # The waiter only has to join the line before its turn, and each one ahead needs several requests.
+        if self.waker is not None and ahead:
+            # The waiter only has to block before its turn, and each one ahead needs several requests.
             return min(max(pause_s, 2 * self.least_s * ahead), 1.5 * WAITING_S)
         return min(pause_s, WAITING_S * (1 + ahead))
 
