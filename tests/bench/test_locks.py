@@ -23,6 +23,7 @@ def in_python(of: Engine, *names: str) -> Engine:
     return of._replace(peers=tuple(chosen))
 
 
+@pytest.mark.quick_on("postgres")
 @pytest.mark.filterwarnings("default")  # theirs are no concern of ours
 @pytest.mark.parametrize("name", ENGINES)
 def test_every_peer_takes_its_lock_and_gives_it_back(name: str) -> None:

@@ -13,6 +13,7 @@ from bench.targets import of_server
 pytestmark = pytest.mark.live
 
 
+@pytest.mark.quick_on("sqlite")
 @pytest.mark.parametrize("name", KINDS)
 def test_each_operation_has_its_costs(name: str) -> None:
     costs = measure(name, rounds=1, count=5)

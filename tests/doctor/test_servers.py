@@ -65,6 +65,7 @@ def doctor(tmp_path: Path) -> Iterator[Callable[..., Ended]]:
     commands.close()
 
 
+@pytest.mark.quick_on("quorum")
 @pytest.mark.parametrize("engine", ["sqlite", "redis", "quorum", "zookeeper", "etcd", "postgres"])
 def test_it_knows_that_a_server_on_this_machine_has_neither_password_nor_tls(
     engine: str, request: pytest.FixtureRequest

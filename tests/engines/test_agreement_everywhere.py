@@ -27,6 +27,7 @@ def url(request: pytest.FixtureRequest) -> str:
     return str(request.getfixturevalue(f"{request.param}_url"))
 
 
+@pytest.mark.quick_on("etcd")
 def test_all_readers_are_admitted_when_the_writer_leaves(url: str, observer: Callable[[str], Observer]) -> None:
     leases: list[Any] = []
     with holdfast.connect(url) as hf:
@@ -40,6 +41,7 @@ def test_all_readers_are_admitted_when_the_writer_leaves(url: str, observer: Cal
         eventually(lambda: len(leases) == len(readers))
 
 
+@pytest.mark.quick_on("redis")
 def test_a_waiter_gets_a_dead_holders_lock_after_the_waiter_ahead_has_given_up(
     url: str, observer: Callable[[str], Observer]
 ) -> None:
@@ -63,6 +65,7 @@ def test_a_waiter_gets_a_dead_holders_lock_after_the_waiter_ahead_has_given_up(
         eventually(lambda: got)
 
 
+@pytest.mark.quick_on("etcd")
 def test_an_evicted_member_comes_back_until_it_is_released(url: str, connect: Connect) -> None:
     hf, engine = connect(url), engine_for(url)
     membership = hf.group("g").join(b"web", 3)
@@ -76,6 +79,7 @@ def test_an_evicted_member_comes_back_until_it_is_released(url: str, connect: Co
     assert hf.group("g").members() == []
 
 
+@pytest.mark.quick_on("aio")
 def test_a_text_that_is_delivered_twice_gives_one_holder(
     url: str, connect: Connect, observer: Callable[[str], Observer]
 ) -> None:

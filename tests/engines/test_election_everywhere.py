@@ -86,6 +86,7 @@ def test_a_leader_that_is_asked_hands_over_to_who_is_named(request: pytest.Fixtu
             candidate.leads().resign()
 
 
+@pytest.mark.quick_on("postgres")
 def test_a_killed_leader_is_followed_and_never_shown_again(url_of_one: str, peer: Peer) -> None:
     url = url_of_one
     token = peer.do("campaign", "e", "first", TTL_S)
@@ -119,6 +120,7 @@ def observe(client: Client, seen: list[Any], last: bytes) -> None:
             return
 
 
+@pytest.mark.quick_on("cluster")
 def test_a_leader_that_resigns_is_followed_at_once_and_what_it_wrote_is_seen(url: str) -> None:
     """Its lease would have gone on for longer than anybody waits here."""
     first, second = blocking.connect("aio", url), blocking.connect("aio", url)

@@ -68,6 +68,7 @@ def without_groups(client: holdfast.sync.Client) -> bool:
     return True
 
 
+@pytest.mark.quick_on("etcd_three")
 def test_run_hands_the_lock_to_who_waits(on: Commands) -> None:
     first = on.holding("x")
     second = on.start("run", "x", "--", "sh", "-c", 'echo "$HOLDFAST_TOKEN"')
@@ -101,6 +102,7 @@ def test_each_does_every_item_once_though_a_worker_is_killed(
     assert on.run("each", "job", "--results").out.count("\n") == 60
 
 
+@pytest.mark.quick_on("etcd_three")
 def test_a_member_that_leaves_is_seen_to_go(connect: Callable[[], holdfast.sync.Client]) -> None:
     ours, theirs = connect(), connect()
     if without_groups(ours):
@@ -110,6 +112,7 @@ def test_a_member_that_leaves_is_seen_to_go(connect: Callable[[], holdfast.sync.
     assert ours.group("workers").members() == []
 
 
+@pytest.mark.quick_on("mysql")
 def test_partitions_are_shared_out_and_move_when_one_leaves(connect: Callable[[], holdfast.sync.Client]) -> None:
     ours, theirs = connect(), connect()
     if without_groups(ours):
@@ -124,6 +127,7 @@ def test_partitions_are_shared_out_and_move_when_one_leaves(connect: Callable[[]
         eventually(lambda: len(mine.owned) == 32)
 
 
+@pytest.mark.quick_on("zookeeper")
 def test_a_cell_refuses_who_held_before(connect: Callable[[], holdfast.sync.Client]) -> None:
     ours, theirs = connect(), connect()
     with ours.lock("x") as first:
@@ -146,6 +150,7 @@ def in_time(call: Callable[[], T]) -> T:
             return call()
 
 
+@pytest.mark.quick_on("zookeeper")
 def test_each_way_of_waiting_gets_the_lock_as_it_becomes_free_and_leaves_nothing_after_a_timeout(
     connect: Callable[[], holdfast.sync.Client],
 ) -> None:
@@ -168,6 +173,7 @@ def test_each_way_of_waiting_gets_the_lock_as_it_becomes_free_and_leaves_nothing
         again.release()
 
 
+@pytest.mark.quick_on("etcd_three")
 def test_the_doctor_asks_any_engine_and_leaves_everything_as_it_stands(
     url: str, connect: Callable[[], holdfast.sync.Client], on: Commands
 ) -> None:

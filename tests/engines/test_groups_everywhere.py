@@ -79,6 +79,7 @@ def test_a_stopped_member_is_suspect_then_gone_and_the_others_are_alive(url: str
         assert next(event for event in events if event.kind == "LEFT").member.payload == b"other"
 
 
+@pytest.mark.quick_on("sqlite")
 def test_what_watches_may_be_closed_after_its_client(url: str) -> None:
     with holdfast.connect(url) as hf:
         watching: Any = hf.group("g").watch()

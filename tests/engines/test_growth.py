@@ -38,6 +38,7 @@ def costs_little(do: Callable[[], object], servers: Sequence[RedisServer]) -> bo
     )
 
 
+@pytest.mark.quick_on("quorum")
 @pytest.mark.parametrize("engine", ["redis", "quorum"])
 def test_an_entry_is_written_and_read_without_the_value_beside_it(engine: str, request: pytest.FixtureRequest) -> None:
     url, session = request.getfixturevalue(f"{engine}_url"), request.getfixturevalue(f"{engine}_session")
@@ -144,6 +145,7 @@ async def interrupted(url: str) -> list[object]:
             return [*state.unanswered, *(slot for keys in all_keys for slot in keys._used)]
 
 
+@pytest.mark.quick_on("zookeeper")
 @pytest.mark.parametrize("engine", ["etcd", "zookeeper"])
 def test_an_interrupted_acquire_leaves_nothing_in_the_client(engine: str, request: pytest.FixtureRequest) -> None:
     assert len(asyncio.run(interrupted(request.getfixturevalue(f"{engine}_url")))) <= 1  # "other" is held

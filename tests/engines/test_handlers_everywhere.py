@@ -17,6 +17,7 @@ from tests.support.signal_handlers import use_in_handlers
 pytestmark = pytest.mark.live
 
 
+@pytest.mark.quick_on("postgres")
 @pytest.mark.parametrize("engine", SHARED)
 def test_a_handler_may_release_and_acquire_locks_in_the_middle_of_a_call(
     engine: str, request: pytest.FixtureRequest
@@ -43,6 +44,7 @@ def test_a_finalizer_may_release_a_lock_in_the_thread_that_receives_zookeepers_r
             pass
 
 
+@pytest.mark.quick_on("quorum")
 @pytest.mark.parametrize("engine", SHARED)
 def test_the_first_use_of_a_client_imports_nothing(engine: str, request: pytest.FixtureRequest) -> None:
     """A signal handler that interrupts an import finds half of a module, and could not acquire a lock."""

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.live
 HOUR_S = 3600.0
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("engine", ["sqlite", "redis", "etcd", "postgres"])
 def test_a_call_counts_until_its_time_is_over_also_if_its_client_is_gone(
     request: pytest.FixtureRequest, engine: str

@@ -80,6 +80,7 @@ class Deployment:
             thread.join()
 
 
+@pytest.mark.quick_on("sentinel")
 def test_a_rolling_change_of_the_size(url: str, connect: Callable[..., Any]) -> None:
     door = Door()
     small = Deployment(connect(url), 2, 3, door)

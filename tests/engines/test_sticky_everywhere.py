@@ -68,6 +68,7 @@ def before_any_renewal(events: list[Event], hand_over: Callable[[], None]) -> No
     eventually(at_once)
 
 
+@pytest.mark.quick_on("pgbouncer")
 def test_who_comes_to_wait_for_a_kept_lease_gets_it_at_once(connect: Connect, events: list[Event]) -> None:
     first, second = sticky(connect()), sticky(connect())
 
@@ -79,6 +80,7 @@ def test_who_comes_to_wait_for_a_kept_lease_gets_it_at_once(connect: Connect, ev
     before_any_renewal(events, take_turns)
 
 
+@pytest.mark.quick_on("sentinel")
 def test_a_refused_try_makes_a_kept_lease_free(connect: Connect, events: list[Event]) -> None:
     keeper, other = sticky(connect()), sticky(connect())
 
@@ -91,6 +93,7 @@ def test_a_refused_try_makes_a_kept_lease_free(connect: Connect, events: list[Ev
     before_any_renewal(events, try_until_it_is_free)
 
 
+@pytest.mark.quick_on("etcd_three")
 def test_who_was_admitted_while_others_wait_keeps_nothing_from_them(
     connect: Connect, events: list[Event], url: str
 ) -> None:

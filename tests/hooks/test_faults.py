@@ -87,6 +87,7 @@ def test_a_server_that_stays_away_shows_unsure_and_then_lost(server: LiveRedis, 
     assert watched.value("holdfast_leases_held") == 0
 
 
+@pytest.mark.quick_on("aio")
 def test_a_hand_over_is_seen_on_both_sides(server: LiveRedis, connect: Connect) -> None:
     first, second = Watched(), Watched()
     holder, waiter = connect(server.url, hooks=first.hooks), connect(server.url, hooks=second.hooks)

@@ -110,6 +110,7 @@ def test_a_lease_whose_client_was_thrown_away_stays_with_the_parent_as_well(any_
     sync.lifetime.close_session(lease._session)
 
 
+@pytest.mark.quick_on("redis", "aio")
 def test_no_child_takes_its_siblings_write_for_its_own(url: str, connect: Connect) -> None:
     """Each does the same, from the same state: what tells their requests apart must not be of before the fork."""
     client = connect(url)
@@ -124,6 +125,7 @@ def test_no_child_takes_its_siblings_write_for_its_own(url: str, connect: Connec
     assert [in_child(child) for _ in range(3)] == ["+", "++", "+++"]
 
 
+@pytest.mark.quick_on("aio")
 def test_a_childs_child_is_told_as_well(any_url: str, connect: Connect) -> None:
     client = connect(any_url)
     lease = client.lock("x", ttl_s=30.0).acquire()
@@ -138,6 +140,7 @@ def test_a_childs_child_is_told_as_well(any_url: str, connect: Connect) -> None:
     lease.release()
 
 
+@pytest.mark.quick_on("redis", "aio")
 def test_partitions_and_memberships_stay_with_the_parent(any_url: str, connect: Connect) -> None:
     client = connect(any_url)
     member = client.group("workers").join(ttl_s=60.0)
@@ -178,6 +181,7 @@ with lock as lease:
 """
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize(("how", "code"), [("exits", 7), ("goes on", 1)])
 def test_a_child_leaves_the_with_block_that_it_was_born_in(url: str, how: str, code: int) -> None:
     quiet = "ignore::DeprecationWarning"  # newer Pythons warn of a fork beside threads
@@ -191,6 +195,7 @@ def test_a_child_leaves_the_with_block_that_it_was_born_in(url: str, how: str, c
         assert "fork" in done.stderr
 
 
+@pytest.mark.quick_on("aio")
 def test_forks_in_the_middle_of_other_threads_calls_do_no_harm(any_url: str, connect: Connect) -> None:
     client = connect(any_url)
     client.ping()

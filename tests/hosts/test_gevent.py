@@ -61,6 +61,7 @@ print("done")
 """
 
 
+@pytest.mark.quick_on("redis")
 def test_greenlets_take_turns_while_their_leases_are_renewed(url: str) -> None:
     pytest.importorskip("gevent")
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM, url]

@@ -131,6 +131,7 @@ def take_turns(host: Host, view: Observer, ttl_s: float, hold_s: float) -> None:
     check_turns(host, view, "turns", jobs + [host.send("turns") for _ in range(5)])
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("name", ["uWSGI, preforked", "gunicorn, sync"])
 def test_preforked_workers_take_turns(name: str, start: Start, url: str) -> None:
     take_turns(HOSTS[name], start(HOSTS[name], url), 600.0, 0.0)

@@ -62,6 +62,7 @@ if __name__ == "__main__":
     assert observer(redis_url).claims("x") == ()
 
 
+@pytest.mark.quick_on("redis")
 def test_locks_outlast_every_exit_handler_and_a_finished_holder_is_not_told(
     run: Run, url: str, observer: Callable[[str], Observer]
 ) -> None:
@@ -119,6 +120,7 @@ if sys.argv[3] == "sigterm":
 """
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("end", ["exit", "sigterm"])
 @pytest.mark.parametrize("kind", ["sync", "aio"])
 def test_a_thread_that_still_runs_is_told_before_its_lock_is_released(
@@ -163,6 +165,7 @@ if sys.argv[2] == "sigterm":
     assert observer(redis_url).claims("x") == ()
 
 
+@pytest.mark.quick_on("redis")
 def test_a_thread_that_outlives_the_main_thread_can_connect(run: Run, url: str) -> None:
     program = """
 def work():
@@ -285,6 +288,7 @@ for number, fd in enumerate(files):
 """
 
 
+@pytest.mark.quick_on("quorum")
 @pytest.mark.parametrize("engine", ["sqlite", "redis", "quorum", "etcd", "postgres"])
 def test_descriptors_that_other_code_has_closed_are_neither_written_to_nor_closed(
     run: Run, engine: str, request: pytest.FixtureRequest, tmp_path: Path

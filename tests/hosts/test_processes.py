@@ -117,6 +117,7 @@ def test_what_a_process_held_at_its_end_is_given_back_at_once(url: str, how: str
         lease.release()
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("how", DIES)
 def test_a_death_without_a_word_frees_what_was_held_at_once_or_when_the_lease_ends(url: str, how: str) -> None:
     body, code = DIES[how]

@@ -199,6 +199,7 @@ def test_a_script_that_is_ended_holds_nothing(redis_url: str, observer: Callable
     assert (view.claims("x"), view.claims("y")) == ((), ())
 
 
+@pytest.mark.quick_on("kubernetes")
 @pytest.mark.parametrize("engine", SHARED)
 def test_both_apis_release_their_leases_on_every_engine(
     engine: str, request: pytest.FixtureRequest, observer: Callable[[str], Observer]

@@ -74,6 +74,7 @@ def served(app: Any) -> Iterator[httpx.Client]:
         thread.join(20)
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize(
     ("path", "requests", "answers"),
     [

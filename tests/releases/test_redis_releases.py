@@ -131,6 +131,7 @@ def takes_turns(server: LiveRedis, client: Any, old: Peer, name: str) -> None:
     old.do("release")
 
 
+@pytest.mark.quick_on("aio")
 def test_a_member_of_the_first_release_that_comes_unannounced_gets_its_share_of_the_partitions(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer]
 ) -> None:
@@ -143,6 +144,7 @@ def test_a_member_of_the_first_release_that_comes_unannounced_gets_its_share_of_
     eventually(lambda: len(ours.owned) == 4)
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("name", ["each:job:thumbs", "django:migrate:shop", "store:cache:fill:00000000000000ff"])
 def test_a_process_of_the_first_release_that_comes_unannounced_gets_the_locks_that_holdfast_takes_itself(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer], name: str
@@ -174,6 +176,7 @@ def test_the_first_release_is_remembered_when_the_server_loses_its_traces(
     takes_turns(server, connect(server.url), old, "x")
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("used", [False, True], ids=["a new lock", "a lock in the new layout"])
 def test_the_first_release_can_be_announced_before_it_has_left_a_trace(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer], monkeypatch: pytest.MonkeyPatch, used: bool

@@ -41,6 +41,7 @@ def peers(url: str) -> Iterator[list[Peer]]:
         peer.close()
 
 
+@pytest.mark.quick_on("redis")
 def test_two_releases_share_locks_cells_groups_and_partitions(
     url: str, peers: list[Peer], observer: Callable[[str], Observer]
 ) -> None:
@@ -128,6 +129,7 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """Runs a peer as a release does that stores another layout."""
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("engine", ["sqlite", "redis", "zookeeper", "etcd", "postgres", "quorum"])
 def test_what_another_layout_says_is_refused_in_words_and_left_alone(
     engine: str, request: pytest.FixtureRequest

@@ -199,6 +199,7 @@ def test_a_program_that_hangs_for_longer_than_its_bound_loses_what_it_holds(
 # -- ends
 
 
+@pytest.mark.quick_on("redis")
 def test_a_killed_program_ends_its_process_and_its_lease(any_url: str, start: Start) -> None:
     """On the embedded engine at once: its claim hangs on the program's life and not on the helper's."""
     with holdfast.connect(any_url) as other:
@@ -256,6 +257,7 @@ def test_a_process_that_dies_again_and_again_is_left_alone_for_a_while(
     assert "renewer process ended (-9)" in capfd.readouterr().err
 
 
+@pytest.mark.quick_on("redis")
 def test_closing_and_leaving_end_the_process(any_url: str, start: Start) -> None:
     closed, left = start(any_url), start(any_url)
     helpers: list[int] = []
@@ -309,6 +311,7 @@ def test_nothing_is_started_before_a_lease_is_held_or_for_one_that_is_not_renewe
     assert not helpers_of(os.getpid())
 
 
+@pytest.mark.quick_on("quorum")
 def test_it_is_told_what_is_released_and_what_changes_hands(any_url: str, start: Start) -> None:
     with holdfast.connect(any_url, renewer="process") as client, holdfast.connect(any_url) as other:
         released = client.lock("released", ttl_s=60.0).acquire()

@@ -110,6 +110,7 @@ def test_a_client_of_many_short_loops_keeps_nothing_open_of_those_that_ended(hf:
     eventually(lambda: descriptors() <= before + 15)
 
 
+@pytest.mark.quick_on("redis")
 @unclosed
 def test_what_a_loop_held_when_it_ended_is_lost_with_it_and_the_next_loop_gets_it(
     hf: aio.Client, url: str, observer: Callable[[str], Observer]
@@ -152,6 +153,7 @@ def watcher_ends(others: list[threading.Thread]) -> None:
     eventually(lambda: all(one in others or one.name != "holdfast-stranded" for one in threading.enumerate()))
 
 
+@pytest.mark.quick_on("postgres")
 @unclosed
 @pytest.mark.parametrize("engine", SHARED)
 def test_a_lease_from_one_loop_is_used_and_released_in_the_next(
@@ -215,6 +217,7 @@ def test_a_cancelled_scope_of_anyio_waits_for_the_clean_up_without_spinning() ->
     assert wait.call_count == 1
 
 
+@pytest.mark.quick_on("redis")
 def test_a_client_that_is_closed_in_a_cancelled_scope_of_anyio_releases_its_leases(
     url: str, observer: Callable[[str], Observer]
 ) -> None:

@@ -97,6 +97,7 @@ def test_a_lost_lease_cancels_the_body_and_nothing_else(play: Callable[[Scenario
     play(scenario)
 
 
+@pytest.mark.quick_on("redis")
 def test_cells_groups_elections_and_partitions_work(play: Callable[[Scenario], None]) -> None:
     async def scenario(hf: aio.Client, other: aio.Client) -> None:
         async with hf.lock("x") as lease:

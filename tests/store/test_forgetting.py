@@ -100,6 +100,7 @@ def _emptied(nodes: QuorumServers, store: Known) -> None:
     nodes.reset()
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("lose", [_all_at_once, _one_after_the_other, _emptied])
 def test_a_store_whose_nodes_all_forgot_is_unavailable_until_the_loss_is_accepted(
     store: Known, nodes: QuorumServers, lose: Callable[[QuorumServers, Known], None]

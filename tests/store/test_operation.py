@@ -72,6 +72,7 @@ def stop(server: RedisServer) -> None:
 # -- eviction
 
 
+@pytest.mark.quick_on("aio")
 def test_a_strict_store_notices_servers_that_evict_keys_and_a_policy_that_changes(
     api_name: str, nodes: QuorumServers, name: str, client: holdfast.sync.Client
 ) -> None:

@@ -160,6 +160,7 @@ def test_a_cache_gives_no_old_values_of_a_node_that_refuses_writes_and_fills_it_
         reader.close()
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("refuse", [_out_of_memory, _demoted])
 def test_a_strict_store_does_all_it_can_with_a_node_that_refuses_writes(
     api_name: str, refuse: Refuse, nodes: QuorumServers
@@ -229,6 +230,7 @@ def _dead(proxy: TcpProxy, server: RedisServer) -> Undo:
     return server.start
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("lose", [_held_back, _dead])
 def test_one_deletion_that_did_not_arrive_is_made_up_for(
     api_name: str, lose: Callable[[TcpProxy, RedisServer], Undo], tmp_path: Path

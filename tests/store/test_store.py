@@ -118,6 +118,7 @@ def test_what_is_set_is_read_until_it_is_overwritten_or_deleted(new_store: Calla
     assert store.get("k") == b"again"
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("preset", ["", "cache"])
 def test_a_value_is_gone_when_its_time_is_over(new_store: Callable[..., Any], preset: str) -> None:
     store = new_store(preset=preset)
@@ -132,6 +133,7 @@ def test_a_value_is_gone_when_its_time_is_over(new_store: Callable[..., Any], pr
     assert store.entry("long").expires_at is None
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("preset", ["", "cache"])
 def test_many_are_written_and_read_together_each_on_as_many_nodes_as_it_is_to_have(
     new_store: Callable[..., Any], nodes: QuorumServers, preset: str
@@ -236,6 +238,7 @@ def test_of_clients_who_compare_and_set_one_key_all_the_time_each_gets_on(
     assert int(stores[0].get("count")) >= 600
 
 
+@pytest.mark.quick_on("aio")
 def test_who_lost_the_lease_writes_no_more_once_the_next_holder_has_read(store: Any) -> None:
     with holdfast.connect("memory://") as hf:
         first = hf.lock("k").acquire()
@@ -254,6 +257,7 @@ def test_who_lost_the_lease_writes_no_more_once_the_next_holder_has_read(store: 
 # -- what goes wrong
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("preset", ["", "cache"])
 def test_when_a_node_dies_nothing_fails_and_a_strict_store_has_lost_nothing(
     new_store: Callable[..., Any], nodes: QuorumServers, preset: str
@@ -270,6 +274,7 @@ def test_when_a_node_dies_nothing_fails_and_a_strict_store_has_lost_nothing(
     assert store.get_many(values) == {key: value + b"!" for key, value in values.items()}
 
 
+@pytest.mark.quick_on("aio")
 def test_a_node_that_hangs_holds_up_no_operation_for_long(store: Any, nodes: QuorumServers) -> None:
     """All return although it never answers, and most do not even notice: it is asked no more, but now and then."""
     keys = [f"key {number}" for number in range(100)]
@@ -361,6 +366,7 @@ def test_what_cannot_be_is_refused_before_anything_is_sent(
         call(store)
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize(
     ("options", "says"),
     [
@@ -392,6 +398,7 @@ def test_a_store_of_other_nodes_is_refused_by_those_that_keep_this_one(
     assert store.get("k") == b"v"
 
 
+@pytest.mark.quick_on("aio")
 def test_two_names_for_one_server_are_refused_though_they_look_different(
     new_store: Callable[..., Any], nodes: QuorumServers
 ) -> None:
@@ -448,6 +455,7 @@ def test_of_a_herd_that_wants_a_value_one_makes_it(
     assert len(made) == 1
 
 
+@pytest.mark.quick_on("aio")
 def test_who_fails_to_make_a_value_hinders_nobody(api_name: str, store: Any) -> None:
     def fail() -> bytes:
         raise ZeroDivisionError
@@ -490,6 +498,7 @@ def _reads(server: Any) -> int:
 # -- nodes that change
 
 
+@pytest.mark.quick_on("aio")
 def test_a_client_of_either_api_learns_of_new_nodes_while_it_works(
     api_name: str, connect: Callable[..., Any], new_store: Callable[..., Any], nodes: QuorumServers, tmp_path: Path
 ) -> None:
@@ -517,6 +526,7 @@ def test_a_client_of_either_api_learns_of_new_nodes_while_it_works(
 # -- values kept near
 
 
+@pytest.mark.quick_on("aio")
 def test_what_is_kept_near_is_read_without_asking_until_somebody_writes_it(
     new_store: Callable[..., Any], nodes: QuorumServers
 ) -> None:
@@ -551,6 +561,7 @@ def _commands(nodes: QuorumServers) -> int:
     return sum(_reads(server) for server in nodes.servers)
 
 
+@pytest.mark.quick_on("aio")
 def test_the_user_of_the_guide_to_least_privilege_is_refused_nothing(
     new_store: Callable[..., Any], nodes: QuorumServers
 ) -> None:
@@ -587,6 +598,7 @@ def test_what_is_kept_near_is_let_go_when_a_node_is_not_heard_any_more(
     eventually(lambda: near.get("k") == b"new")
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize(("local", "says"), [(-1, "local"), (True, "local"), ("many", "local")])
 def test_how_much_is_kept_near_is_checked(new_store: Callable[..., Any], local: Any, says: str) -> None:
     with pytest.raises(Misuse, match=says):
@@ -615,6 +627,7 @@ print("redis" in sys.modules)
         assert store.get("k") == b"x", "another process finds it"
 
 
+@pytest.mark.quick_on("aio")
 def test_nodes_in_files_serve_both_apis(new_store: Callable[..., Any], tmp_path: Path) -> None:
     store = new_store(of=[f"sqlite:///{tmp_path}/{number}.db" for number in range(3)])
     store.set_many({"a": b"1", "b": b"2"})

@@ -1,14 +1,9 @@
-"""Which tests `make test` runs, and which worker runs them. `make test-all` runs every test.
-
-A test against real servers is written once and runs on both APIs and on several engines. `make test` runs it once: its
-name decides on which, so that all APIs and engines get their share.
-"""
+"""Which tests `make test` runs, and which worker runs them. CONTRIBUTING.md explains the marks."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from zlib import crc32
 
 import pytest
 from xdist.scheduler import LoadFileScheduling
@@ -31,18 +26,30 @@ def leave_out_repetitions(items: Iterable[pytest.Item]) -> None:
     """Mark as slow what `make test` need not run, since it runs the same test on another API or engine."""
     repetitions: dict[tuple[str, ...], list[pytest.Item]] = defaultdict(list)
     for item in items:
-        if not isinstance(item, pytest.Function) or not hasattr(item, "callspec") or item.get_closest_marker("slow"):
+        if item.get_closest_marker("slow") or not (parts := _parameters(item)):
             continue
-        parts = item.callspec.id.split("-")
         if item.get_closest_marker("live"):
             case = (part for part in parts if part not in APIS and part not in ENGINES)
             repetitions[item.nodeid.partition("[")[0], *case].append(item)
         elif item.path.parent.name == "contract" and _is_repeated(parts):
             item.add_marker("slow")
-    for test, same in repetitions.items():
-        del same[crc32(repr(test).encode()) % len(same)]
+    for same in repetitions.values():
+        same.remove(max(same, key=_preference))
         for item in same:
             item.add_marker("slow")
+
+
+def _parameters(item: pytest.Item) -> list[str]:
+    return item.callspec.id.split("-") if isinstance(item, pytest.Function) and hasattr(item, "callspec") else []
+
+
+def _preference(item: pytest.Item) -> tuple[int, bool, bool]:
+    """Rank a repetition: what ``quick_on`` names comes first, then the blocking API, then a real engine."""
+    mark = item.get_closest_marker("quick_on")
+    named, parts = set(mark.args if mark else ()), _parameters(item)
+    if unknown := named - {*APIS, *ENGINES}:
+        raise pytest.UsageError(f"{item.nodeid}: quick_on takes APIs and engines, not {sorted(unknown)}")
+    return len(named.intersection(parts)), "aio" not in parts, "memory" not in parts
 
 
 def _is_repeated(parts: Sequence[str]) -> bool:

@@ -112,6 +112,7 @@ def as_with_redis_py_5(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module.SSLConnection, "__init__", create)
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.usefixtures("as_with_redis_py_5")
 @pytest.mark.parametrize(
     "url",

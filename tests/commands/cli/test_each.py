@@ -134,6 +134,7 @@ def test_several_processes_run_odd_items_once_each(jobs: Jobs) -> None:
     assert all(one["out"] == hashlib.md5(item).hexdigest() for item, one in zip(items, records, strict=True))
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_members_killed_at_random_counts_lose_and_double_nothing(jobs: Jobs, seed: int) -> None:
     chance = random.Random(seed)
@@ -189,6 +190,7 @@ def test_thousands_of_partitions_are_run_through(jobs: Jobs) -> None:
     assert sorted((jobs.folder / "log").read_bytes().splitlines()) == sorted(numbered(1000))
 
 
+@pytest.mark.quick_on("redis")
 def test_a_member_that_was_stopped_past_its_lease_is_refused_and_goes_on(jobs: Jobs) -> None:
     gate = jobs.folder / "gate"
     gate.touch()
@@ -234,6 +236,7 @@ def test_again_runs_it_afresh(jobs: Jobs) -> None:
     assert Counter((jobs.folder / "log").read_text().split("\n")[:-1]) == Counter({f"item {n}": 2 for n in range(5)})
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize(("how", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_signal_ends_it_in_order_and_hands_over_at_once(jobs: Jobs, how: signal.Signals, code: int) -> None:
     ending = 'trap "echo $$ >> ended; exit 1" TERM; test -e second || { touch first; while :; do sleep 0.02; done; }'
@@ -327,6 +330,7 @@ def test_a_forgotten_name_of_the_job_runs_no_item_as_a_command(jobs: Jobs) -> No
     assert (jobs.folder / "ran").exists()
 
 
+@pytest.mark.quick_on("redis")
 def test_other_partitions_are_refused(jobs: Jobs) -> None:
     assert jobs.run("--partitions", "8", *logging(), lines=[b"x"])[0] == 0
     code, _, err = jobs.run("--partitions", "9", *logging(), lines=[b"x"])
@@ -341,12 +345,14 @@ def test_results_of_an_unknown_job_are_refused(jobs: Jobs) -> None:
         assert "no job 'job'" in err
 
 
+@pytest.mark.quick_on("redis")
 def test_no_input_is_nothing_to_do(jobs: Jobs) -> None:
     code, out, err = jobs.run("--", "true", "{}")
     assert (code, out) == (0, "")
     assert "nothing to do" in err
 
 
+@pytest.mark.quick_on("redis")
 def test_a_single_worker_keeps_failed_tries_out_of_a_pipe(jobs: Jobs) -> None:
     code, out, err = jobs.run("-j1", "-I%", "--", "sh", "-c", "echo % {}; ! mkdir once", lines=[b"x"])
     assert (code, out) == (0, "x {}\n")
@@ -359,6 +365,7 @@ def test_what_the_command_prints_passes_through(jobs: Jobs) -> None:
     assert sorted(os.fsencode(out).splitlines()) == sorted(b"<%s>" % line for line in ODD)
 
 
+@pytest.mark.quick_on("redis")
 def test_items_come_from_a_file_and_results_with_the_run(jobs: Jobs) -> None:
     (jobs.folder / "list").write_bytes(b"a\n\nb\r\n")
     code, out, _ = jobs.run("--input", "list", "--results", "--", "printf", "<%s>", "{}")
@@ -405,6 +412,7 @@ def test_a_process_without_items_waits_and_work_begins_while_the_input_is_writte
     assert [ended(one)[0] for one in (main, helper)] == [0, 0]
 
 
+@pytest.mark.quick_on("redis")
 def test_a_silent_input_can_be_interrupted(jobs: Jobs) -> None:
     command = [*PROGRAM, "each", "job", "--engine", jobs.url, "--", "true", "{}"]
     process = subprocess.Popen(
@@ -419,6 +427,7 @@ def test_a_silent_input_can_be_interrupted(jobs: Jobs) -> None:
     process.stdin.close()
 
 
+@pytest.mark.quick_on("redis")
 def test_a_job_can_be_looked_at_before_it_runs_and_deleted_after(jobs: Jobs) -> None:
     planned = jobs.run("--dry-run", *logging(), lines=[b"a b"])
     assert planned[:2] == (0, """sh -c 'echo "$1" >> log; ' sh 'a b'\n""")

@@ -125,6 +125,7 @@ def test_those_who_wait_are_served_one_at_a_time_in_the_order_they_came(on: Comm
     assert (on.folder / "order").read_text().split() == ["0", "1", "2"]
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("timeout", ["0", "0.2"])
 def test_what_is_not_acquired_in_time_is_75_and_leaves_no_claim(on: Commands, timeout: str) -> None:
     holder = on.holding("x")
@@ -227,6 +228,7 @@ def test_a_cmd_that_dies_by_a_signal_is_128_and_its_number(on_sqlite: Commands) 
     assert on_sqlite.run("run", "x", "--", "sh", "-c", "kill -KILL $$").code == 128 + signal.SIGKILL
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP], ids=lambda how: how.name)
 def test_a_signal_while_waiting_leaves_no_claim(on: Commands, how: signal.Signals) -> None:
     holder = on.holding("x")
@@ -373,6 +375,7 @@ def test_without_its_engine_cmd_is_stopped_before_the_lease_is_over(redis_server
 # -- run itself is killed
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere nobody tells CMD")
 def test_when_run_is_killed_cmd_gets_sigterm(on: Commands) -> None:
     run = on.holding("x", "--ttl", "5", script="trap 'echo TERM > heard; exit 0' TERM")

@@ -72,6 +72,7 @@ def test_without_an_extra_one_line_says_what_to_install(tmp_path: Path, module: 
 # -- which engine
 
 
+@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("verb", [("run", "x", "--", "true"), ("each", "j", "--wait", "0", "--", "true", "{}"),
                                   ("status",), ("evict", "x")], ids=lambda verb: verb[0])  # fmt: skip
 def test_the_first_line_on_stderr_says_engine_and_scope(on: Commands, verb: tuple[str, ...]) -> None:
@@ -94,6 +95,7 @@ def test_without_a_name_it_is_the_embedded_engine_in_the_users_state_folder(tmp_
     assert (tmp_path / "state/holdfast/holdfast.db").exists()
 
 
+@pytest.mark.quick_on("redis")
 def test_namespaces_do_not_see_each_other(on: Commands) -> None:
     cmd = ("--", sys.executable, "-m", "holdfast", "status", "--json", "--namespace")
     assert json.loads(on.run("run", "x", "--namespace", "a", *cmd, "b").out)["locks"] == []
@@ -154,6 +156,7 @@ def test_a_password_is_not_printed_where_a_url_does_not_belong(on_sqlite: Comman
         assert (done.code, "s3cret" in done.out + done.err) == (0, False)
 
 
+@pytest.mark.quick_on("redis")
 def test_a_url_can_come_from_a_file_or_a_variable(on: Commands, client: holdfast.sync.Client) -> None:
     url = on.environment.pop("HOLDFAST_URL")
     secret = on.folder / "url"
@@ -253,6 +256,7 @@ def test_status_is_readable_where_the_terminal_knows_ascii_only(on_sqlite: Comma
     assert r"h\xe4\xdf" in done.out
 
 
+@pytest.mark.quick_on("redis")
 def test_evict_drops_who_holds_and_admits_the_next(on: Commands, client: holdfast.sync.Client) -> None:
     lost = threading.Event()
     first = client.lock("x", ttl_s=9).acquire()

@@ -127,6 +127,7 @@ def screen() -> Iterator[Callable[..., Screen]]:
 # -- status of a fleet
 
 
+@pytest.mark.quick_on("redis")
 def test_status_shows_groups_and_partitions_for_each_member(on: Commands) -> None:
     with (
         connect(on, "web-1:1") as first,
@@ -197,6 +198,7 @@ def test_without_a_record_there_are_no_failovers_to_tell(on_sqlite: Commands) ->
 # -- watch
 
 
+@pytest.mark.quick_on("redis")
 def test_through_a_pipe_each_event_is_a_line(on: Commands) -> None:
     with connect(on, "web-1:1") as first, connect(on, "web-2:2") as second:
         one = first.group("workers").join()

@@ -66,6 +66,7 @@ def test_a_user_with_a_password_has_all_of_it(guarded: EtcdServer, connect_to: C
     assert other.cell("ledger").read().value == b"mine"
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize(
     ("user", "says"),
     [
@@ -83,6 +84,7 @@ def test_a_refused_login_is_told_at_once_and_not_repeated(
     assert not {"wrong", "other"} & set(str(refused.value).split())
 
 
+@pytest.mark.quick_on("aio")
 def test_what_a_role_does_not_allow_is_told_with_what_it_needs(guarded: EtcdServer, connect_to: Connect) -> None:
     guarded.login("root", "s3cret/1")
     guarded.request("auth/user/add", {"name": "guest", "password": "guest"})
@@ -108,6 +110,7 @@ def test_a_login_that_ended_is_renewed_while_leases_and_waiters_go_on(
     waiter.lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_leases_and_waiters_go_on_after_an_administrator_changed_users(
     tmp_path: Path, connect_to: Connect, observer: Look
 ) -> None:
@@ -213,6 +216,7 @@ def test_a_certificate_that_is_not_trusted_and_a_port_without_tls_are_told(
 # -- servers that are none, or too old
 
 
+@pytest.mark.quick_on("aio")
 def test_what_is_no_etcd_is_told_and_passed_over_where_another_is(
     redis_session: RedisServer, etcd_session: EtcdServer, connect_to: Connect
 ) -> None:
@@ -228,6 +232,7 @@ def test_a_server_that_is_too_old_is_told_with_the_version_that_is_needed(connec
             connect_to(f"etcd://127.0.0.1:{listener.getsockname()[1]}").lock("x").acquire()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_server_that_closes_the_connection_with_its_first_answer_is_unavailable(connect_to: Connect) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=_old_server, args=(listener, b"3.5.30", True), daemon=True).start()
@@ -286,6 +291,7 @@ def test_a_bad_url_is_refused_when_the_client_is_made(url: str, says: str) -> No
         assert "s3cret" not in str(refused.value)
 
 
+@pytest.mark.quick_on("aio")
 def test_a_put_beyond_what_a_server_takes_is_refused_and_the_connection_stands(
     etcd_url: str, connect_to: Connect
 ) -> None:
@@ -304,6 +310,7 @@ def test_a_put_beyond_what_a_server_takes_is_refused_and_the_connection_stands(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_server_that_takes_less_says_so_and_what_is_too_short_is_refused(tmp_path: Path, connect_to: Connect) -> None:
     with EtcdServer(tmp_path, "--max-request-bytes", "100000") as server:
         client = connect_to(server.url)

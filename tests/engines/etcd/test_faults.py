@@ -61,6 +61,7 @@ def look(etcd_url: str, observer: Look) -> Observer:
 # -- holders and waiters that die or pause
 
 
+@pytest.mark.quick_on("aio")
 def test_after_a_killed_holder_the_next_enters_when_its_lease_ends(
     etcd_url: str, connect: Connect, start_peer: Callable[..., Peer]
 ) -> None:
@@ -94,6 +95,7 @@ def test_a_holder_paused_past_its_lease_is_told_and_refused_and_the_next_ones_da
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_killed_waiter_holds_up_those_behind_it_for_no_longer_than_its_lease(
     etcd_url: str, connect: Connect, start_peer: Callable[..., Peer], look: Observer
 ) -> None:
@@ -109,6 +111,7 @@ def test_a_killed_waiter_holds_up_those_behind_it_for_no_longer_than_its_lease(
     assert look.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_lease_that_nobody_renews_ends_though_others_of_its_client_go_on(etcd_url: str, connect: Connect) -> None:
     """They hang on one lease of etcd's."""
     client = connect(etcd_url)
@@ -119,6 +122,7 @@ def test_a_lease_that_nobody_renews_ends_though_others_of_its_client_go_on(etcd_
     kept.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_many_claims_enter_and_leave_in_few_exchanges_on_one_lease(
     etcd_url: str, connect: Connect, api_name: str
 ) -> None:
@@ -146,6 +150,7 @@ def test_many_claims_enter_and_leave_in_few_exchanges_on_one_lease(
     assert len(asked) <= 11
 
 
+@pytest.mark.quick_on("aio")
 def test_a_detached_lease_outlives_its_client_and_a_forgotten_one_ends(
     etcd_url: str, look: Observer, connect: Connect
 ) -> None:
@@ -184,6 +189,7 @@ def test_a_forked_child_holds_nothing_and_disturbs_nobody(etcd_url: str, look: O
 # -- replies that are lost, requests that come late
 
 
+@pytest.mark.quick_on("aio")
 def test_a_lost_reply_to_enter_leaves_one_claim(
     through: str, proxy: TcpProxy, connect: Connect, look: Observer
 ) -> None:
@@ -221,6 +227,7 @@ def test_a_lost_reply_to_put_lands_once(through: str, proxy: TcpProxy, connect: 
     assert (look.cell("ledger").value, look.cell("ledger").version) == (b"more", before + 2)
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("late", ["while it is held", "after it was released"])
 def test_a_copy_of_an_enter_that_arrives_late_leaves_no_second_claim(
     late: str, through: str, proxy: TcpProxy, connect: Connect, look: Observer
@@ -258,6 +265,7 @@ def test_a_reset_while_holding_is_mended_without_a_word(
     assert look.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_silence_to_the_deadline_loses_the_lease_on_time_and_before_the_next_enters(
     through: str, etcd_url: str, proxy: TcpProxy, connect: Connect, look: Observer
 ) -> None:
@@ -289,6 +297,7 @@ def test_a_hand_over_arrives_although_the_connection_for_signals_died_in_silence
     assert look.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("beyond", [False, True])
 @pytest.mark.parametrize("begun", [False, True])
 def test_no_wake_up_is_lost_to_a_break_though_history_was_compacted_meanwhile(
@@ -340,6 +349,7 @@ def test_leases_outlive_a_restart_and_waiters_get_their_turn(
     waiter.lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_server_that_lost_its_data_knows_no_lease_and_holders_are_told(
     etcd_server: EtcdServer, connect: Connect
 ) -> None:
@@ -355,6 +365,7 @@ def test_a_server_that_lost_its_data_knows_no_lease_and_holders_are_told(
     client.lock("x").acquire(timeout_s=20).release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_revoked_lease_is_lost_with_all_that_hung_on_it_and_the_next_enters_at_once(
     etcd_session: EtcdServer, etcd_url: str, connect: Connect, look: Observer
 ) -> None:
@@ -393,6 +404,7 @@ def test_a_full_server_takes_no_new_claims_while_leaving_and_renewing_work(
     client.lock("z", ttl_s=KEPT_S).acquire(timeout_s=20).release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_full_server_lets_a_holder_go_for_whom_others_wait(
     etcd_server: EtcdServer, connect: Connect, observer: Look
 ) -> None:
@@ -457,6 +469,7 @@ def test_what_is_given_back_while_it_is_renewed_costs_the_others_of_that_round_n
     assert [heard[claim_state.claim.id].state for claim_state in claim_states] == [State.ADMITTED, State.GONE]
 
 
+@pytest.mark.quick_on("aio")
 def test_a_lock_that_is_taken_again_and_again_leaves_no_trail_of_dead_keys(
     etcd_session: EtcdServer, etcd_url: str, connect: Connect
 ) -> None:

@@ -218,6 +218,7 @@ def test_a_killed_holders_claim_ends_at_once_where_that_was_asked_for(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_elsewhere_a_killed_holders_claim_stands_to_its_end(
     tied: str, postgres_url: str, connect: Connect, start_peer: Callable[..., Peer]
 ) -> None:
@@ -228,6 +229,7 @@ def test_elsewhere_a_killed_holders_claim_stands_to_its_end(
     assert connect(tied).lock("x").try_acquire() is None
 
 
+@pytest.mark.quick_on("aio")
 def test_the_trade_off_a_broken_connection_ends_the_claim_of_one_who_lives_and_he_is_told(
     postgres_url: str, postgres_session: PostgresServer, connect: Connect, onlooks: Observer
 ) -> None:

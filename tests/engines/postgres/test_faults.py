@@ -70,6 +70,7 @@ def test_after_a_killed_holder_the_next_enters_when_its_lease_ends(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_holder_paused_past_its_lease_is_refused_by_the_cell(
     server: Any, connect: Connect, peer: Callable[[], Peer]
 ) -> None:
@@ -89,6 +90,7 @@ def test_a_holder_paused_past_its_lease_is_refused_by_the_cell(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_killed_waiter_holds_nobody_up(server: Any, connect: Connect, peer: Callable[[], Peer]) -> None:
     client, waiter = connect(server.url), peer()
     lease = client.lock("x").acquire()
@@ -102,6 +104,7 @@ def test_a_killed_waiter_holds_nobody_up(server: Any, connect: Connect, peer: Ca
 # -- replies that are lost, requests that are late
 
 
+@pytest.mark.quick_on("aio")
 def test_an_enter_whose_reply_was_lost_gives_the_lease_of_the_first_try(
     server: Any, proxy: TcpProxy, client: Any
 ) -> None:
@@ -129,6 +132,7 @@ def test_a_waiter_whose_reply_was_lost_keeps_the_place_of_the_first_try(
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_leave_whose_reply_was_lost_is_a_release_and_no_loss(
     server: Any, proxy: TcpProxy, client: Any, connect: Connect
 ) -> None:
@@ -172,6 +176,7 @@ def test_an_enter_that_comes_after_its_owner_gave_up_leaves_no_orphan(
 # -- the network
 
 
+@pytest.mark.quick_on("aio")
 def test_a_reset_while_holding_is_mended_without_a_word(server: Any, proxy: TcpProxy, connect: Connect) -> None:
     client = connect(behind(proxy.port))
     lease = client.lock("x", ttl_s=60.0).acquire()
@@ -184,6 +189,7 @@ def test_a_reset_while_holding_is_mended_without_a_word(server: Any, proxy: TcpP
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_one_dead_connection_costs_no_lease_where_a_new_one_would_do(
     server: Any, proxy: TcpProxy, connect: Connect
 ) -> None:
@@ -238,6 +244,7 @@ def test_ended_backends_cost_no_lease_and_no_hand_over(server: Any, connect: Con
 # -- the server
 
 
+@pytest.mark.quick_on("aio")
 def test_a_crash_forgets_no_holder_and_no_queue(server: Any, connect: Connect) -> None:
     client = connect(server.url, patience_s=20.0)
     lease = client.lock("x", ttl_s=20.0).acquire()
@@ -254,6 +261,7 @@ def test_a_crash_forgets_no_holder_and_no_queue(server: Any, connect: Connect) -
     following.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_paused_server_is_waited_for_and_the_lease_stands(server: Any, connect: Connect) -> None:
     client = connect(server.url)
     lease = client.lock("x", ttl_s=60.0).acquire()
@@ -344,6 +352,7 @@ def test_a_server_that_takes_no_writes_says_so_and_who_leaves_later_has_left(ser
     eventually(lambda: not server.claims("x"))
 
 
+@pytest.mark.quick_on("aio")
 def test_a_clock_that_was_set_back_keeps_nobody_out_for_longer_than_a_lease(server: Any, connect: Connect) -> None:
     """What stands is as if it had been written by a clock that is an hour ahead."""
     client = connect(server.url)

@@ -76,6 +76,7 @@ def each(client: Any, name: str = "x") -> int:
 # -- nodes that are gone
 
 
+@pytest.mark.quick_on("aio")
 def test_a_minority_of_dead_nodes_stops_nobody(quorum: QuorumServers, connect: Connect) -> None:
     client = connect(quorum.url)
     lease = client.lock("kept", ttl_s=60.0).acquire()
@@ -92,6 +93,7 @@ def test_a_minority_of_dead_nodes_stops_nobody(quorum: QuorumServers, connect: C
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_without_a_majority_all_is_refused_and_with_it_back_all_goes_on(
     quorum: QuorumServers, connect: Connect
 ) -> None:
@@ -128,6 +130,7 @@ def test_a_lease_goes_on_over_a_restart_of_nodes_that_sync(quorum: QuorumServers
 # -- nodes that lost their memory
 
 
+@pytest.mark.quick_on("aio")
 def test_a_majority_that_restarted_empty_inside_a_lease_lets_nobody_in_before_its_end(
     forgetful: QuorumServers, connect: Connect
 ) -> None:
@@ -191,6 +194,7 @@ def test_a_paused_node_slows_nobody_down_and_keeps_nothing(quorum: QuorumServers
     assert each(client) > tokens[-1]
 
 
+@pytest.mark.quick_on("aio")
 def test_a_holder_and_a_waiter_outlive_a_silent_minority(
     quorum: QuorumServers, proxies: list[TcpProxy], connect: Connect, observer: Look
 ) -> None:
@@ -224,6 +228,7 @@ def test_a_silent_majority_ends_a_lease_at_its_time(proxies: list[TcpProxy], con
 # -- requests and replies that are lost
 
 
+@pytest.mark.quick_on("aio")
 def test_an_enter_whose_replies_were_lost_is_neither_lost_nor_doubled(
     quorum: QuorumServers, proxies: list[TcpProxy], connect: Connect, observer: Look
 ) -> None:
@@ -263,6 +268,7 @@ def test_a_put_whose_replies_were_lost_lands_once(proxies: list[TcpProxy], conne
     assert (found.value, dict(found.entries)) == (b"second", {"once": b"value"})
 
 
+@pytest.mark.quick_on("aio")
 def test_connections_that_are_reset_are_made_anew(proxies: list[TcpProxy], connect: Connect) -> None:
     client = connect(through(proxies))
     lease = client.lock("x", ttl_s=60.0).acquire()
@@ -274,6 +280,7 @@ def test_connections_that_are_reset_are_made_anew(proxies: list[TcpProxy], conne
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_node_that_missed_writes_of_a_cell_is_given_the_newest_before_it_counts(
     quorum: QuorumServers, proxies: list[TcpProxy], connect: Connect
 ) -> None:
@@ -377,6 +384,7 @@ def test_a_waiter_whose_signals_are_lost_finds_out_by_looking(
 # -- servers that are full
 
 
+@pytest.mark.quick_on("aio")
 def test_full_nodes_take_no_new_claims_and_let_go_of_old_ones(quorum: QuorumServers, connect: Connect) -> None:
     client = connect(quorum.url)
     lease = client.lock("x", ttl_s=60.0).acquire()

@@ -39,6 +39,7 @@ def test_the_user_of_the_guide_to_least_privilege_can_take_write_and_wait(
         writes_and_wakes(one, other)
 
 
+@pytest.mark.quick_on("aio")
 def test_after_a_killed_holder_the_next_enters_when_its_lease_ends(
     quorum_url: str, looker: Observer, connect: Connect, start_peer: StartPeer
 ) -> None:
@@ -63,6 +64,7 @@ def test_a_killed_waiter_holds_nobody_up(
     client.lock("x", ttl_s=10.0).acquire(timeout_s=20).release()  # the dead one is no obstacle
 
 
+@pytest.mark.quick_on("aio")
 def test_a_holder_paused_past_its_lease_is_told_and_refused_by_the_cell(
     quorum_url: str, looker: Observer, connect: Connect, start_peer: StartPeer
 ) -> None:
@@ -85,6 +87,7 @@ def test_a_holder_paused_past_its_lease_is_told_and_refused_by_the_cell(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_many_processes_take_turns_with_rising_tokens_and_nobody_beside_them(
     quorum_url: str, connect: Connect, start_peer: StartPeer
 ) -> None:

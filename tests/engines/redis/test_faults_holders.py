@@ -32,6 +32,7 @@ def test_after_a_killed_holder_the_next_enters_when_its_lease_ends(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_killed_waiter_holds_nobody_up(server: LiveRedis, connect: Connect, peer: Callable[[], Peer]) -> None:
     client, waiter = connect(server.url), peer()
     lease = client.lock("x").acquire()
@@ -82,6 +83,7 @@ def test_a_holder_that_wakes_late_knows_it_from_its_own_clock_without_asking_any
     server.resume()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_short_pause_costs_nothing(server: LiveRedis, peer: Callable[[], Peer]) -> None:
     paused = peer()
     token = paused.do("acquire", "x", 9.0)
@@ -94,6 +96,7 @@ def test_a_short_pause_costs_nothing(server: LiveRedis, peer: Callable[[], Peer]
     paused.do("release")
 
 
+@pytest.mark.quick_on("aio")
 def test_a_deadlocked_holder_loses_its_lease_after_max_hold_s(server: LiveRedis, connect: Connect) -> None:
     client = connect(server.url)
     lost = threading.Event()
@@ -108,6 +111,7 @@ def test_a_deadlocked_holder_loses_its_lease_after_max_hold_s(server: LiveRedis,
     entered.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_lock_whose_thread_has_ended_stays_taken_until_another_thread_releases_it(
     server: LiveRedis, connect: Connect
 ) -> None:

@@ -35,6 +35,7 @@ def test_a_reset_while_holding_is_mended_without_a_word(server: LiveRedis, proxy
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_silence_while_holding_is_unsure_and_then_held_again_if_it_heals_in_time(
     server: LiveRedis, proxy: TcpProxy, connect: Connect
 ) -> None:
@@ -54,6 +55,7 @@ def test_a_silence_while_holding_is_unsure_and_then_held_again_if_it_heals_in_ti
     assert kinds == ["held", "unsure", "released"]
 
 
+@pytest.mark.quick_on("aio")
 def test_one_dead_connection_costs_no_lease_where_a_new_one_would_do(
     server: LiveRedis, proxy: TcpProxy, connect: Connect
 ) -> None:
@@ -66,6 +68,7 @@ def test_one_dead_connection_costs_no_lease_where_a_new_one_would_do(
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_silence_to_the_deadline_loses_the_lease_on_time_and_before_the_next_enters(
     server: LiveRedis, proxy: TcpProxy, connect: Connect
 ) -> None:
@@ -112,6 +115,7 @@ def test_the_body_of_async_with_is_cancelled_when_the_lease_is_lost_to_silence(
     gone(server, "x")
 
 
+@pytest.mark.quick_on("aio")
 def test_a_hand_over_arrives_although_the_connection_for_signals_died_in_silence(
     server: LiveRedis, proxy: TcpProxy, connect: Connect
 ) -> None:
@@ -125,6 +129,7 @@ def test_a_hand_over_arrives_although_the_connection_for_signals_died_in_silence
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("which", ["signals", "everything"])
 def test_a_hand_over_arrives_at_once_after_connections_were_reset_while_waiting(
     server: LiveRedis, proxy: TcpProxy, connect: Connect, which: str
@@ -143,6 +148,7 @@ def test_a_hand_over_arrives_at_once_after_connections_were_reset_while_waiting(
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_hand_over_signalled_while_disconnected_is_found_on_coming_back(
     server: LiveRedis, proxy: TcpProxy, connect: Connect
 ) -> None:
@@ -173,6 +179,7 @@ def test_a_waiter_cut_off_past_its_lease_queues_again_and_gets_its_turn(
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_an_acquire_into_silence_fails_after_its_patience_and_leaves_nothing(
     server: LiveRedis, proxy: TcpProxy, connect: Connect
 ) -> None:
@@ -243,6 +250,7 @@ def test_a_waiter_whose_connection_for_signals_died_on_being_made_makes_another(
     assert server.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_waiter_without_a_timeout_fails_cleanly_when_an_outage_outlasts_its_lease_and_its_patience(
     server: LiveRedis, proxy: TcpProxy, connect: Connect
 ) -> None:

@@ -61,6 +61,7 @@ def kinds(steps: list[Event]) -> list[str]:
 # -- the reply is lost
 
 
+@pytest.mark.quick_on("aio")
 def test_an_enter_whose_reply_was_lost_gives_the_lease_of_the_first_try(
     server: LiveRedis, proxy: TcpProxy, client: Any
 ) -> None:
@@ -100,6 +101,7 @@ def test_a_refusal_whose_reply_was_lost_is_a_refusal_and_leaves_nothing(
     holder.release()
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("waits", [True, False])
 def test_a_leave_whose_reply_was_lost_is_a_release_and_no_loss(
     server: LiveRedis, proxy: TcpProxy, client: Any, connect: Connect, steps: list[Event], waits: bool
@@ -118,6 +120,7 @@ def test_a_leave_whose_reply_was_lost_is_a_release_and_no_loss(
     assert [kind for kind in kinds(steps) if kind != "wanted"] == ["held", "released"]
 
 
+@pytest.mark.quick_on("aio")
 def test_a_renewal_whose_reply_was_lost_costs_nothing(
     server: LiveRedis, proxy: TcpProxy, client: Any, steps: list[Event]
 ) -> None:
@@ -134,6 +137,7 @@ def test_a_renewal_whose_reply_was_lost_costs_nothing(
     assert kinds(steps) == ["held", "unsure", "released"]
 
 
+@pytest.mark.quick_on("aio")
 def test_an_open_whose_reply_was_lost_is_one_opening(server: LiveRedis, proxy: TcpProxy, client: Any) -> None:
     lease = client.lock("x").acquire()
     for version in (1, 3):
@@ -147,6 +151,7 @@ def test_an_open_whose_reply_was_lost_is_one_opening(server: LiveRedis, proxy: T
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_put_whose_reply_was_lost_lands_once_and_tells_what_the_first_try_did(
     server: LiveRedis, proxy: TcpProxy, client: Any
 ) -> None:

@@ -44,6 +44,7 @@ def test_leases_go_on_through_a_restart_with_persistence(tmp_path: Path, connect
         server.close()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_restart_without_persistence_ends_leases_and_queues_waiters_anew(server: LiveRedis, connect: Connect) -> None:
     client = connect(server.url)
     lease = client.lock("x", ttl_s=60.0).acquire()
@@ -90,6 +91,7 @@ def test_a_waiter_survives_a_server_that_is_away_for_a_while(server: LiveRedis, 
     entered[0].release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_script_flush_in_the_middle_is_not_noticed(server: LiveRedis, connect: Connect) -> None:
     flush = server.client.script_flush
     client, other = connect(server.url), connect(server.url)
@@ -114,6 +116,7 @@ def test_a_script_flush_in_the_middle_is_not_noticed(server: LiveRedis, connect:
     assert server.cell("ledger").value == b"one"
 
 
+@pytest.mark.quick_on("aio")
 def test_out_of_memory_refuses_who_comes_in_one_clear_error_and_lets_others_renew_and_leave(
     server: LiveRedis, connect: Connect
 ) -> None:

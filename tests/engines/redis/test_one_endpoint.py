@@ -81,6 +81,7 @@ def test_a_process_that_only_renews_finds_out_by_itself(url: str) -> None:
     link.close()
 
 
+@pytest.mark.quick_on("aio")
 def test_all_locks_are_listed(url: str, connect: Connect) -> None:
     holder = connect(url)
     leases = [holder.lock(name, ttl_s=60).acquire() for name in ("a", "b", "c")]

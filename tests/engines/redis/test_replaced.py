@@ -94,6 +94,7 @@ def test_a_quorum_goes_on_when_each_of_its_nodes_was_replaced(names: list[Moving
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.quick_on("aio")
 def test_a_store_writes_to_the_server_that_took_over(names: list[MovingName], api_name: str) -> None:
     store = open_store(api_name, [name.url for name in names], name=f"moving-{api_name}", within_s=30.0)
     try:

@@ -66,6 +66,7 @@ def cut_off(deployment: SentinelDeployment) -> None:
 # -- failover
 
 
+@pytest.mark.quick_on("aio")
 def test_a_failover_in_the_middle_of_a_wait_keeps_holder_queue_and_cell(
     deployment: SentinelDeployment, connect: Connect, observer: Look
 ) -> None:
@@ -232,6 +233,7 @@ def test_without_its_replica_nothing_is_held_that_asked_for_one(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_who_did_not_ask_for_replicas_is_not_held_up_by_theirs(patient: SentinelDeployment, connect: Connect) -> None:
     patient.replica.pause()
     connect(patient.url).lock("x").acquire(timeout_s=30).release()
@@ -240,6 +242,7 @@ def test_who_did_not_ask_for_replicas_is_not_held_up_by_theirs(patient: Sentinel
 # -- sentinels
 
 
+@pytest.mark.quick_on("aio")
 def test_one_of_three_sentinels_dead_and_another_host_wrong_are_passed_over(
     patient: SentinelDeployment, connect: Connect
 ) -> None:
@@ -248,6 +251,7 @@ def test_one_of_three_sentinels_dead_and_another_host_wrong_are_passed_over(
     connect(wrong).lock("x").acquire().release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_sentinel_that_is_silent_costs_a_share_of_the_time(patient: SentinelDeployment, connect: Connect) -> None:
     patient.sentinels[0].pause()
     connect(patient.url).lock("x").acquire().release()
@@ -276,6 +280,7 @@ def test_an_unknown_service_and_a_server_that_is_no_sentinel_are_told_as_that(
         connect(f"redis+sentinel://127.0.0.1:{sentinel_session.primary.port}/{SERVICE}").lock("x").acquire()
 
 
+@pytest.mark.quick_on("aio")
 def test_the_password_of_the_primary_is_no_hindrance_at_sentinels_without_one(tmp_path: Path, connect: Connect) -> None:
     with SentinelDeployment(tmp_path, "s3cret") as deployment:
         connect(deployment.url).lock("x").acquire().release()

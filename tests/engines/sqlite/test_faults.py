@@ -144,6 +144,7 @@ def test_a_killed_waiter_is_passed_over(
         last.result()[0].release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_transaction_whose_process_was_killed_never_was(
     sqlite_url: str, view: Observer, connect: Connect, start_peer: StartPeer
 ) -> None:
@@ -160,6 +161,7 @@ def test_a_transaction_whose_process_was_killed_never_was(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("left", ["as it was", "without its index", "with half a frame at its end"])
 def test_what_killed_writers_had_committed_is_recovered_from_the_log(
     sqlite_url: str, folder: Path, connect: Connect, start_peer: StartPeer, left: str
@@ -190,6 +192,7 @@ def test_what_killed_writers_had_committed_is_recovered_from_the_log(
 # -- paused
 
 
+@pytest.mark.quick_on("aio")
 def test_a_holder_paused_past_its_lease_is_told_and_refused_and_the_next_ones_data_stands(
     sqlite_url: str, view: Observer, connect: Connect, start_peer: StartPeer
 ) -> None:
@@ -214,6 +217,7 @@ def test_a_holder_paused_past_its_lease_is_told_and_refused_and_the_next_ones_da
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_paused_holder_keeps_its_lock_until_its_lease_ends(
     sqlite_url: str, view: Observer, start_peer: StartPeer
 ) -> None:
@@ -243,6 +247,7 @@ def test_a_waiter_that_is_paused_when_its_turn_comes_costs_its_lease_and_no_more
     assert paused.answer() > entered.token  # it queued up once more
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("end", [signal.SIGCONT, signal.SIGKILL])
 def test_a_process_stopped_inside_a_transaction_holds_others_up_until_it_goes_on_or_dies(
     sqlite_url: str, view: Observer, connect: Connect, start_peer: StartPeer, end: signal.Signals
@@ -269,6 +274,7 @@ def test_a_process_stopped_inside_a_transaction_holds_others_up_until_it_goes_on
 # -- deadlocked and forgotten
 
 
+@pytest.mark.quick_on("aio")
 def test_a_deadlocked_holder_loses_its_lease_after_max_hold_s(sqlite_url: str, connect: Connect) -> None:
     client = connect(sqlite_url)
     lost = threading.Event()

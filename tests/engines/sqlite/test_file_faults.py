@@ -56,6 +56,7 @@ def remove_folder(path: Path) -> None:
             break
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("remove", [remove_file, remove_file_and_log, remove_folder])
 def test_who_held_and_who_waited_meet_again_in_a_new_file_where_somebody_removed_theirs(
     sqlite_url: str,

@@ -38,6 +38,7 @@ def with_user(url: str, user: str) -> str:
     return url.replace("://", f"://{user}@")
 
 
+@pytest.mark.quick_on("aio")
 def test_what_one_user_made_another_may_not_touch(zookeeper_url: str, connect_to: Connect) -> None:
     one = connect_to(with_user(zookeeper_url, "ann:s3cret%2F1"))
     lease = one.lock("x").acquire()
@@ -62,6 +63,7 @@ def test_the_doctor_finds_what_a_user_may_not_touch(zookeeper_url: str, connect_
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_user_may_leave_what_he_makes_open_to_all(zookeeper_url: str, connect_to: Connect) -> None:
     lease = connect_to(with_user(zookeeper_url, "ann:s3cret") + "?acl=open").lock("x").acquire()
     assert connect_to(zookeeper_url).lock("x").try_acquire() is None
@@ -109,12 +111,14 @@ def test_credentials_that_the_server_refuses_are_a_misuse(zookeeper_session: Zoo
 # -- addresses
 
 
+@pytest.mark.quick_on("aio")
 def test_a_server_that_is_not_there_is_unavailable_after_the_callers_patience(connect: Connect) -> None:
     client = connect(f"zookeeper://127.0.0.1:{free_port()},127.0.0.1:{free_port()}", patience_s=1.0)
     with pytest.raises(Unavailable, match=r"no session with ZooKeeper at 127\.0\.0\.1:.*Connection refused"):
         client.lock("x").acquire()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_chroot_that_does_not_exist_is_said_and_used_once_it_does(
     zookeeper_session: ZooKeeperServer, connect_to: Connect, api_name: str
 ) -> None:
@@ -130,6 +134,7 @@ def test_a_chroot_that_does_not_exist_is_said_and_used_once_it_does(
     admin.close()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_session_longer_than_the_server_grants_is_refused_with_what_would_do(
     zookeeper_url: str, connect_to: Connect
 ) -> None:
@@ -145,6 +150,7 @@ def test_a_session_longer_than_the_server_grants_is_refused_with_what_would_do(
     client.lock("x", ttl_s=39.0).acquire().release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_server_too_old_is_refused_with_the_version_that_is_needed(
     zookeeper_url: str, connect_to: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -157,6 +163,7 @@ def test_a_server_too_old_is_refused_with_the_version_that_is_needed(
     client.lock("x").acquire().release()
 
 
+@pytest.mark.quick_on("aio")
 def test_something_else_that_listens_there_is_unavailable(redis_url: str, connect: Connect) -> None:
     port = redis_url.rpartition(":")[2].partition("/")[0]
     client = connect(f"zookeeper://127.0.0.1:{port}", patience_s=1.0)

@@ -49,6 +49,7 @@ def look(zookeeper_url: str, observer: Look) -> Observer:
 # -- sessions
 
 
+@pytest.mark.quick_on("aio")
 def test_a_broken_connection_is_unsure_at_once_and_held_again_with_the_same_token(
     zookeeper_server: ZooKeeperServer, connect: Connect, observer: Look
 ) -> None:
@@ -64,6 +65,7 @@ def test_a_broken_connection_is_unsure_at_once_and_held_again_with_the_same_toke
     assert [step.kind for step in steps if step.kind != "renewed"] == ["held", "unsure", "released"]
 
 
+@pytest.mark.quick_on("aio")
 def test_an_expired_session_loses_its_leases_at_once_and_the_next_ones_data_stands(
     zookeeper_session: ZooKeeperServer, zookeeper_url: str, connect: Connect
 ) -> None:
@@ -87,6 +89,7 @@ def test_an_expired_session_loses_its_leases_at_once_and_the_next_ones_data_stan
     following.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_waiter_whose_session_expired_queues_anew(
     zookeeper_session: ZooKeeperServer, zookeeper_url: str, connect: Connect, look: Observer
 ) -> None:
@@ -113,6 +116,7 @@ def test_after_a_killed_holder_the_next_enters_when_its_session_ends(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_holder_paused_past_its_session_is_told_and_refused(
     zookeeper_url: str, connect: Connect, start_peer: Callable[..., Peer], look: Observer
 ) -> None:
@@ -135,6 +139,7 @@ def test_a_holder_paused_past_its_session_is_told_and_refused(
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_killed_waiter_holds_up_those_behind_it_for_no_longer_than_its_session(
     zookeeper_url: str, connect: Connect, start_peer: Callable[..., Peer], look: Observer
 ) -> None:
@@ -192,6 +197,7 @@ def test_each_length_of_leases_has_a_session_and_the_default_one_no_other(
     assert (look.claims("left 15"), look.claims("left 25")) == ((), ())  # closing ends all sessions
 
 
+@pytest.mark.quick_on("aio")
 def test_a_lease_is_bound_to_its_session(zookeeper_url: str, connect: Connect) -> None:
     client = connect(f"{zookeeper_url}?ttl_s=20")
     assert client.capabilities.ttl_s == 20
@@ -203,6 +209,7 @@ def test_a_lease_is_bound_to_its_session(zookeeper_url: str, connect: Connect) -
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_restart_of_the_server_keeps_leases_and_waiters(
     zookeeper_server: ZooKeeperServer, connect: Connect, observer: Look
 ) -> None:
@@ -261,6 +268,7 @@ def test_a_forked_child_holds_nothing_and_disturbs_nobody(zookeeper_url: str, lo
 # -- the network
 
 
+@pytest.mark.quick_on("aio")
 def test_a_connection_that_was_reset_is_made_again_and_costs_no_lease(
     proxy: TcpProxy, through: str, connect: Connect, look: Observer
 ) -> None:
@@ -287,6 +295,7 @@ def test_one_dead_connection_costs_no_lease_where_a_new_one_would_do(
     assert "lost" not in [step.kind for step in steps]
 
 
+@pytest.mark.quick_on("aio")
 def test_a_server_that_takes_a_connection_and_never_answers_on_it_costs_no_lease(
     proxy: TcpProxy, through: str, connect: Connect
 ) -> None:
@@ -300,6 +309,7 @@ def test_a_server_that_takes_a_connection_and_never_answers_on_it_costs_no_lease
     lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_silence_loses_the_lease_on_time_and_before_the_next_enters(
     proxy: TcpProxy, through: str, zookeeper_url: str, connect: Connect, look: Observer
 ) -> None:
@@ -330,6 +340,7 @@ def test_a_hand_over_arrives_although_the_waiters_connection_broke(
 # -- replies and requests
 
 
+@pytest.mark.quick_on("aio")
 def test_a_waiter_that_finds_its_predecessor_gone_enters_and_leaves_no_watch_on_it(
     proxy: TcpProxy,
     through: str,
@@ -350,6 +361,7 @@ def test_a_waiter_that_finds_its_predecessor_gone_enters_and_leaves_no_watch_on_
     waiter.lease.release()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_created_node_whose_reply_was_lost_is_found_and_never_doubled(
     proxy: TcpProxy, through: str, connect: Connect, look: Observer
 ) -> None:
@@ -364,6 +376,7 @@ def test_a_created_node_whose_reply_was_lost_is_found_and_never_doubled(
     assert look.claims("x") == ()
 
 
+@pytest.mark.quick_on("aio")
 def test_a_refusal_whose_reply_was_lost_leaves_nothing(
     proxy: TcpProxy, through: str, zookeeper_url: str, connect: Connect, look: Observer
 ) -> None:

@@ -67,6 +67,7 @@ def everything(store: Any, method: str, *args: Any, between: Callable[[], None] 
     return found
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("preset", ["", "cache"])
 def test_each_key_is_listed_once(new_store: Callable[..., Any], preset: str) -> None:
     store = new_store(preset)
@@ -85,6 +86,7 @@ def test_each_key_is_listed_once(new_store: Callable[..., Any], preset: str) -> 
     assert store.count("nothing") == 0
 
 
+@pytest.mark.quick_on("aio")
 def test_what_is_exported_can_be_restored_with_its_lifetimes(new_store: Callable[..., Any]) -> None:
     store, other = new_store(), new_store(name="other")
     began = wall()
@@ -105,6 +107,7 @@ def test_what_is_exported_can_be_restored_with_its_lifetimes(new_store: Callable
     assert other.get("user:0002") == b"<user:0002>"
 
 
+@pytest.mark.quick_on("aio")
 def test_an_export_can_be_passed_to_restore_as_it_is(new_store: Callable[..., Any]) -> None:
     store = new_store()  # a second one would have another event loop
     store.set_many(dict.fromkeys(KEYS, b"v"))
@@ -124,6 +127,7 @@ def test_items_can_come_from_anywhere(new_store: Callable[..., Any]) -> None:
             store.restore(wrong)
 
 
+@pytest.mark.quick_on("aio")
 def test_a_scan_goes_on_though_the_servers_close_its_connections(
     new_store: Callable[..., Any], five: QuorumServers
 ) -> None:

@@ -60,6 +60,7 @@ def test_no_count_of_many_clients_is_lost(new_store: Callable[..., Any], preset:
     assert stores[2].incr("n", 11) == 10
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("preset", ["", "cache"])
 def test_a_counter_keeps_the_lifetime_that_it_began_with(new_store: Callable[..., Any], preset: str) -> None:
     store = new_store(preset)
@@ -74,6 +75,7 @@ def test_a_counter_keeps_the_lifetime_that_it_began_with(new_store: Callable[...
     assert store.incr("short") == 1
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("preset", ["", "cache"])
 def test_only_whole_numbers_are_counted(new_store: Callable[..., Any], preset: str) -> None:
     store = new_store(preset)
@@ -88,6 +90,7 @@ def test_only_whole_numbers_are_counted(new_store: Callable[..., Any], preset: s
             store.decr("n", wrong)
 
 
+@pytest.mark.quick_on("aio")
 def test_compare_and_set_keeps_the_lifetime_unless_it_gets_another(new_store: Callable[..., Any]) -> None:
     store = new_store()
     store.set("k", b"1", ttl_s=600)
@@ -100,6 +103,7 @@ def test_compare_and_set_keeps_the_lifetime_unless_it_gets_another(new_store: Ca
     assert store.cas("new", b"1", version=None).expires_at is None
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("preset", ["", "cache"])
 @pytest.mark.parametrize("wrong_s", [-300, 300])
 def test_a_lifetime_is_as_long_for_everyone_though_a_clock_is_wrong(
@@ -119,6 +123,7 @@ def test_a_lifetime_is_as_long_for_everyone_though_a_clock_is_wrong(
     assert wrong.get("k") == b"v"
 
 
+@pytest.mark.quick_on("aio")
 @pytest.mark.parametrize("method", ["set", "update"])
 def test_a_lifetime_is_right_at_once_after_the_clock_has_jumped(
     new_store: Callable[..., Any], method: str, monkeypatch: pytest.MonkeyPatch

@@ -154,6 +154,7 @@ def test_nodes_on_redis_and_in_files_answer_one_round_alike(
     assert answers["file"][2].run_id == SYNCED != answers["a"][2].run_id
 
 
+@pytest.mark.quick_on("aio")
 def test_values_that_are_fetched_alone_are_those_that_are_read(
     tracker: Callable[..., Asker], two: list[RedisServer], tmp_path: Path
 ) -> None:
@@ -182,6 +183,7 @@ def test_values_that_are_fetched_alone_are_those_that_are_read(
         assert fetched.marker == read.marker is not None
 
 
+@pytest.mark.quick_on("aio")
 def test_a_round_ends_when_it_is_enough_and_what_comes_late_is_never_taken_for_another_answer(
     tracker: Callable[..., Asker], two: list[RedisServer]
 ) -> None:
@@ -281,6 +283,7 @@ def test_an_error_names_the_node_and_says_whether_something_may_have_been_done(
     assert not client.health.is_away("a"), "it answers: to refuse is no reason not to be asked"
 
 
+@pytest.mark.quick_on("aio")
 def test_scripts_that_a_server_forgot_are_sent_again_all_of_them(
     tracker: Callable[..., Asker], two: list[RedisServer]
 ) -> None:
@@ -314,6 +317,7 @@ def test_a_write_whose_script_a_server_forgot_is_done_there_too_though_another_w
     eventually(done)
 
 
+@pytest.mark.quick_on("aio")
 def test_a_first_write_reaches_a_node_that_is_still_being_connected_to_though_another_was_quicker(
     tracker: Callable[..., Asker], two: list[RedisServer], tmp_path: Path
 ) -> None:
@@ -326,6 +330,7 @@ def test_a_first_write_reaches_a_node_that_is_still_being_connected_to_though_an
     assert client.ask({"a": [ReadRecords([client.place(b"k")])]})["a"][0].records == [record]
 
 
+@pytest.mark.quick_on("aio")
 def test_a_talk_is_given_the_newest_map_when_it_asks(tracker: Callable[..., Asker], two: list[RedisServer]) -> None:
     client = tracker(named(two))
 
