@@ -27,12 +27,12 @@ EXTRAS_docs  = all,docs
 # In CI, a skipped test is an error. Elsewhere, pytest only reports which tests were skipped and why.
 NO_SKIPS = $(if $(filter-out 0 false,$(CI)),-p tools.no_skips)
 # Five workers suit two cores, because most tests spend their time waiting.
-PYTEST   = $(BIN)/python -m pytest -n 5 $(NO_SKIPS)
+PYTEST   = $(BIN)/python -m pytest -n 5 --processor-time=0 $(NO_SKIPS)
 
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test long test-all test-newest test-lowest test-servers sanitize servers blocking reference check bench bench-placement bench-fleet bench-store sim storm soak pictures evidence report dist docs clean
+.PHONY: help venv demo test test-ci long test-all test-newest test-lowest test-servers sanitize servers generate blocking reference check bench bench-placement bench-fleet bench-store sim storm soak pictures evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## show this list
@@ -45,13 +45,17 @@ venv: $(VENV)/.ready-check ## create a virtual environment with all development 
 demo: $(VENV)/.ready-demo ## run a batch job on real files, killing one worker and pausing one (ENGINE=redis://…)
 	@$(BIN)/holdfast demo $(if $(ENGINE),--engine '$(ENGINE)')
 
-test: $(VENV)/.ready-test ## the tests to run before each commit, in ten minutes on two cores (PYTEST_ARGS=…)
+test: $(VENV)/.ready-test ## the tests to run before each commit, in five minutes on two cores (PYTEST_ARGS=tests/core)
+	@sh tools/servers.sh --if-possible
+	@$(PYTEST) -m "not (slow or ci)" $(PYTEST_ARGS)
+
+test-ci: $(VENV)/.ready-test ## these, and the tests marked ci: what CI runs for each push
 	@sh tools/servers.sh --if-possible
 	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
 
-long: $(VENV)/.ready-test ## the slow tests, which `make test` leaves out
+long: $(VENV)/.ready-test ## all tests that `make test` leaves out
 	@sh tools/servers.sh --if-possible
-	@$(PYTEST) -m slow --dist worksteal $(PYTEST_ARGS)
+	@$(PYTEST) -m "slow or ci" $(PYTEST_ARGS)
 
 test-all: test-newest test-lowest test-servers ## run the next three targets; takes about two hours
 
@@ -75,6 +79,10 @@ sanitize: $(VENV)/.ready-test ## test the C extension under gcc's sanitizers, an
 
 servers: ## install the servers that tests start by themselves (their services stay off)
 	@sh tools/servers.sh
+
+generate: blocking reference ## write all generated files: the next two targets, and the pictures and tables of the docs
+	@$(BIN)/python -m tools.pictures
+	@$(BIN)/python -m tools.choosing_page
 
 blocking: $(VENV)/.ready-check ## generate the blocking API from the asyncio API
 	@$(BIN)/python -m tools.unasync

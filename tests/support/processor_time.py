@@ -20,7 +20,7 @@ SHARED = "(servers that tests share)"
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     text = "print the processor time of each folder, and of the N costliest tests"
-    parser.addoption("--processor-time", type=int, nargs="?", const=0, metavar="N", help=text)
+    parser.addoption("--processor-time", type=int, metavar="N", help=text)
 
 
 def pytest_configure(config: pytest.Config) -> None:

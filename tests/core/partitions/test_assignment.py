@@ -13,6 +13,7 @@ from holdfast.core.changes import KEPT, ChangeStep, FailoverChange
 from holdfast.core.partitions.assignment import Assignment
 from holdfast.core.partitions.division import share_out
 from holdfast.core.partitions.worker import NOBODY, Worker
+from tests.support.seeds import each_seed
 
 
 def workers(*weights: int, zones: str = "") -> list[Worker]:
@@ -33,7 +34,7 @@ def fewest_moves(current: list[int], team: list[Worker]) -> int:
     return total - max(kept)
 
 
-@pytest.mark.parametrize("seed", range(300))
+@each_seed(300)
 def test_shares_are_exact_and_moves_the_fewest_that_there_can_be(seed: int) -> None:
     chance = random.Random(seed)
     team = workers(*(chance.choice([1, 1, 1, 2, 5]) for _ in range(chance.randint(1, 6))))
@@ -132,7 +133,7 @@ def declined(assignment: Assignment, member: str, *partitions: int) -> Assignmen
     return assignment
 
 
-@pytest.mark.parametrize("seed", range(300))
+@each_seed(300)
 def test_no_member_gets_what_it_declined_and_the_shares_stay_even(seed: int) -> None:
     chance = random.Random(seed)
     team = workers(*[1] * chance.randint(2, 6))

@@ -8,13 +8,10 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-import pytest
-
 from holdfast.core.partitions.assignment import BYTES_PER_PARTITION, Assignment
 from holdfast.core.partitions.balance import UNEVEN, balance, counted
 from holdfast.core.partitions.worker import NOBODY, Worker
-
-SEEDS = pytest.mark.parametrize("seed", range(200))
+from tests.support.seeds import each_seed
 
 
 def workers(*weights: int) -> list[Worker]:
@@ -49,7 +46,7 @@ def any_case(seed: int, *, refuses: bool = False, ownerless: bool = True) -> Cas
     return Case([chance.choice(owners) for _ in loads], team, refusals, loads)
 
 
-@SEEDS
+@each_seed(200)
 def test_no_member_has_much_more_than_its_share_and_one_partition(seed: int) -> None:
     case = any_case(seed).divided()
     weights = [one.weight for one in case.team]
@@ -57,18 +54,18 @@ def test_no_member_has_much_more_than_its_share_and_one_partition(seed: int) -> 
     assert max(case.levels()) <= UNEVEN * (min(case.levels()) + max(counted(case.loads)) / min(weights))
 
 
-@SEEDS
+@each_seed(200)
 def test_dividing_again_moves_nothing(seed: int) -> None:
     assert any_case(seed, refuses=seed % 2 == 0).divided().moves() == 0
 
 
-@SEEDS
+@each_seed(200)
 def test_the_highest_load_never_rises(seed: int) -> None:
     case = any_case(seed, ownerless=False)
     assert max(case.divided().levels()) <= max(case.levels())
 
 
-@SEEDS
+@each_seed(200)
 def test_refusals_hold_and_absent_members_keep_just_what_they_have(seed: int) -> None:
     case = any_case(seed, refuses=True)
     absent = seed % 7
@@ -79,7 +76,7 @@ def test_refusals_hold_and_absent_members_keep_just_what_they_have(seed: int) ->
         assert place in ({absent} if case.places[at] == absent else able or {NOBODY})
 
 
-@SEEDS
+@each_seed(200)
 def test_jitter_moves_nothing_once_the_load_was_evened_out(seed: int) -> None:
     chance = random.Random(seed)
     loads = [chance.paretovariate(1) for _ in range(chance.randint(8, 100))]
@@ -88,7 +85,7 @@ def test_jitter_moves_nothing_once_the_load_was_evened_out(seed: int) -> None:
         assert case._replace(loads=[load * chance.uniform(0.92, 1.08) for load in loads]).moves() == 0
 
 
-@SEEDS
+@each_seed(200)
 def test_hardly_more_partitions_move_than_the_excess_requires(seed: int) -> None:
     chance = random.Random(seed)
     members = chance.randint(2, 8)
