@@ -47,7 +47,7 @@ demo: $(VENV)/.ready-demo ## run a batch job on real files, killing one worker a
 
 test: $(VENV)/.ready-test ## the tests to run before each commit, in five minutes on two cores (PYTEST_ARGS=tests/core)
 	@sh tools/servers.sh --if-possible
-	@$(PYTEST) -m "not (slow or ci)" $(PYTEST_ARGS)
+	@$(PYTEST) -m "not (slow or ci)" --hypothesis-profile quick $(PYTEST_ARGS)
 
 test-ci: $(VENV)/.ready-test ## these, and the tests marked ci: what CI runs for each push
 	@sh tools/servers.sh --if-possible

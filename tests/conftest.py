@@ -30,6 +30,7 @@ from tests.support.selection import ByServer, leave_out_repetitions
 pytest_plugins = ["tests.support.processor_time"]
 
 settings.register_profile("patient", deadline=None)  # that a machine is busy is no failure
+settings.register_profile("quick", deadline=None, max_examples=25)  # for `make test`; see `scaled`
 settings.load_profile("patient")
 
 ENDING = [getattr(signal, one) for one in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM") if hasattr(signal, one)]

@@ -19,6 +19,7 @@ from holdfast.lab.servers import eventually
 from holdfast.model import Change, Fence, Turnstile
 from holdfast.testing.contract.seats import Seat
 from tests.support.engines import ASKING, DOCUMENT_STORES, EXCLUSIVE, SHARED
+from tests.support.seeds import scaled
 
 from .conftest import STORES
 
@@ -138,7 +139,7 @@ class Beside(RuleBasedStateMachine):
 
 
 SETTINGS = settings(
-    max_examples=int(os.environ.get("HOLDFAST_EXAMPLES", "20")),
+    max_examples=scaled(int(os.environ.get("HOLDFAST_EXAMPLES", "20"))),
     stateful_step_count=40,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much, HealthCheck.data_too_large],

@@ -18,6 +18,7 @@ from holdfast.placement._kernel import mix
 from holdfast.placement.hashing import xxh64
 from holdfast.placement.jump import jump, walk
 from holdfast.placement.scores import log2_table, minus_log2
+from tests.support.seeds import scaled
 
 MASK = (1 << 64) - 1
 GOLDEN = 0x9E3779B97F4A7C15
@@ -166,7 +167,7 @@ def naive_maglev(weights: dict[str, float], size: int) -> list[str]:
     ),
     st.sampled_from([11, 251, 1021]),
 )
-@settings(max_examples=60)
+@settings(max_examples=scaled(60))
 def test_the_table_is_filled_as_the_paper_says(weights: dict[str, float], size: int) -> None:
     table = naive_maglev(weights, size)
     placed = Maglev(weights, table_size=size)
@@ -295,7 +296,7 @@ class NaiveAnchor:
 
 
 @given(st.data())
-@settings(max_examples=60)
+@settings(max_examples=scaled(60))
 def test_anchor_goes_on_among_those_that_were_left_after_a_removal(data: Any) -> None:
     capacity = data.draw(st.integers(2, 20))
     size = data.draw(st.integers(1, capacity))
@@ -349,7 +350,7 @@ def test_choose_without_empty_slots_is_jump() -> None:
 
 
 @given(st.permutations(nodes(9)), st.integers(0, 8), st.data())
-@settings(max_examples=40)
+@settings(max_examples=scaled(40))
 def test_the_order_of_removals_does_not_matter_to_choose(gone: list[str], count: int, data: Any) -> None:
     one, two = Choose(nodes(9)), Choose(nodes(9))
     for name in gone[:count]:

@@ -25,6 +25,7 @@ import holdfast
 from holdfast import placement
 from holdfast.errors import Misuse, Unsupported
 from holdfast.placement import ALGORITHMS, Node, Placement, from_dict, make
+from tests.support.seeds import scaled
 
 GOLDEN = json.loads((Path(__file__).parent / "placement_golden.json").read_text())
 FLEET = [f"cache-{number}.example:11211" for number in range(12)]
@@ -86,7 +87,7 @@ def close(share: float, ideal: float, count: int, slack: float = 0.0) -> bool:
 
 @every
 @given(fleet=fleets)
-@settings(max_examples=25)
+@settings(max_examples=scaled(25))
 def test_lookups_agree_with_each_other(algorithm: str, fleet: dict[str, Node]) -> None:
     placed = small(algorithm, plain(algorithm, fleet))
     assert list(placed.nodes) == sorted(fleet)
@@ -172,7 +173,7 @@ def test_what_is_labelled_not_minimal_does_move_keys_between_nodes_that_stay(alg
 
 @minimal
 @given(fleet=fleets, data=st.data())
-@settings(max_examples=40)
+@settings(max_examples=scaled(40))
 def test_no_change_moves_a_copy_between_nodes_that_stay(algorithm: str, fleet: dict[str, Node], data: Any) -> None:
     placed = small(algorithm, plain(algorithm, fleet))
     for _ in range(4):
@@ -231,7 +232,7 @@ def test_copies_spread_over_zones_and_share_them_evenly_where_there_are_too_few(
 
 @every
 @given(fleet=fleets, data=st.data())
-@settings(max_examples=25)
+@settings(max_examples=scaled(25))
 def test_excluding_nodes_moves_only_what_they_kept(algorithm: str, fleet: dict[str, Node], data: Any) -> None:
     placed = small(algorithm, {**plain(algorithm, fleet), "stays": Node()})
     down = data.draw(st.sets(st.sampled_from(sorted(fleet))))
@@ -252,7 +253,7 @@ def test_excluding_nodes_moves_only_what_they_kept(algorithm: str, fleet: dict[s
 
 @unordered
 @given(fleet=fleets, data=st.data())
-@settings(max_examples=30)
+@settings(max_examples=scaled(30))
 def test_the_order_in_which_nodes_came_does_not_matter(algorithm: str, fleet: dict[str, Node], data: Any) -> None:
     fleet = plain(algorithm, fleet)
     at_once, by_steps = small(algorithm, fleet), small(algorithm)
@@ -267,7 +268,7 @@ def test_the_order_in_which_nodes_came_does_not_matter(algorithm: str, fleet: di
 
 @every
 @given(fleet=fleets, data=st.data())
-@settings(max_examples=30)
+@settings(max_examples=scaled(30))
 def test_data_and_pickles_carry_the_whole_state_also_after_removals(
     algorithm: str, fleet: dict[str, Node], data: Any
 ) -> None:
@@ -294,7 +295,7 @@ def test_data_and_pickles_carry_the_whole_state_also_after_removals(
 
 @every
 @given(one=fleets, two=fleets, data=st.data())
-@settings(max_examples=40)
+@settings(max_examples=scaled(40))
 def test_equal_fingerprints_place_alike(algorithm: str, one: dict[str, Node], two: dict[str, Node], data: Any) -> None:
     a = small(algorithm, plain(algorithm, one))
     b = small(algorithm, plain(algorithm, data.draw(st.sampled_from([one, two]))))

@@ -25,6 +25,7 @@ from hypothesis import strategies as st
 from holdfast.errors import Misuse
 from holdfast.placement import HashRing, Node, hash_key, hashing
 from holdfast.placement.hashing import xxh64, xxh64_python
+from tests.support.seeds import scaled
 
 GOLDEN = json.loads((Path(__file__).parent / "ring_golden.json").read_text())
 KEYS = [*range(150), *(f"/usr/lib/python3/dist-packages/module_{index}.py" for index in range(150))]
@@ -140,7 +141,7 @@ def test_a_node_that_comes_or_goes_changes_one_replica_of_a_key_at_most(
 
 
 @pytest.mark.parametrize("mask", [FULL, FOUR_BITS])
-@settings(max_examples=60)
+@settings(max_examples=scaled(60))
 @given(fleet=fleets, data=st.data())
 def test_the_ring_does_not_depend_on_how_it_was_built(mask: int, fleet: dict[str, Node], data: st.DataObject) -> None:
     with hashes_cut(mask):
@@ -167,7 +168,7 @@ def check_independence_of_order(fleet: dict[str, Node], data: st.DataObject) -> 
 
 
 @pytest.mark.parametrize("mask", [FULL, FOUR_BITS])
-@settings(max_examples=60)
+@settings(max_examples=scaled(60))
 @given(fleet=fleets)
 def test_the_ring_does_what_its_documentation_says(mask: int, fleet: dict[str, Node]) -> None:
     with hashes_cut(mask):

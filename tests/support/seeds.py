@@ -1,12 +1,19 @@
-"""Run a test for many seeds as one test: pytest needs longer for an item than most of these tests for a seed."""
+"""How many random cases a test tries."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from hypothesis import settings
+
+
+def scaled(count: int) -> int:
+    """Return how many of ``count`` random cases to try: a quarter in `make test`, by its profile of Hypothesis."""
+    return max(1, count * settings().max_examples // 100)
+
 
 def each_seed(count: int) -> Callable[[Callable[[int], None]], Callable[[], None]]:
-    """Decorate a test whose only parameter is a seed. A failure names its seed."""
+    """Decorate a test whose only parameter is a seed, so that all seeds are one item for pytest, which is cheaper."""
 
     def decorate(test: Callable[[int], None]) -> Callable[[], None]:
         def run() -> None:

@@ -18,6 +18,7 @@ from holdfast._commands.choose.locking_modes import LockingMode, may_be_sticky
 from holdfast._commands.choose.locks import advise
 from holdfast._commands.choose.question import with_defaults
 from holdfast._commands.choose.shipped import FigureSource
+from tests.support.seeds import scaled
 
 RELEASE = shipped_lock_figures()
 ONE = LockFigures(
@@ -56,7 +57,7 @@ def all_answers() -> st.SearchStrategy[LockAnswers]:
     return st.builds(LockAnswers, **chosen)
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=scaled(400), deadline=None)
 @given(
     answers=all_answers(),
     figures=st.sampled_from([RELEASE, EQUAL, MeasuredLocks({}, FigureSource("a test", "none"), {})]),
@@ -96,7 +97,7 @@ def test_what_does_not_meet_a_requirement_is_never_recommended(answers: LockAnsw
         assert all(refused.reasons)
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=scaled(400), deadline=None)
 @given(answers=all_answers(), figures=st.sampled_from([RELEASE, EQUAL]))
 def test_there_is_a_way_to_take_it_and_it_meets_what_is_asked(answers: LockAnswers, figures: MeasuredLocks) -> None:
     advice = advise(answers, figures)
@@ -116,7 +117,7 @@ def test_there_is_a_way_to_take_it_and_it_meets_what_is_asked(answers: LockAnswe
             assert placed.candidate.pair_s * 1e3 <= answers.latency_ms
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled(150), deadline=None)
 @given(answers=all_answers())
 def test_the_runner_up_is_another_one_and_says_why_it_is_not_the_best(answers: LockAnswers) -> None:
     choice = advise(answers, RELEASE).choice
@@ -126,7 +127,7 @@ def test_the_runner_up_is_another_one_and_says_why_it_is_not_the_best(answers: L
     assert choice.runner_up.behind
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=scaled(100), deadline=None)
 @given(answers=all_answers(), fault=st.sampled_from(sorted(FAULTS)))
 def test_to_ask_for_more_never_lets_in_what_was_ruled_out(answers: LockAnswers, fault: str) -> None:
     def left(asked: LockAnswers) -> set[str]:

@@ -16,6 +16,7 @@ from holdfast._commands.choose.question import with_defaults
 from holdfast._commands.choose.rings import OTHERS, QUESTIONS, RingAnswers, RingMeasured, advise
 from holdfast._commands.choose.shipped import FigureSource
 from holdfast.placement import Node
+from tests.support.seeds import scaled
 
 SIZES = (1, 3, 10, 100, 1000, 10_000, 100_000, 1_000_000)
 
@@ -55,7 +56,7 @@ BY_NAMES = {"ring", "rendezvous", "multiprobe", "maglev"}
 """Told once more, by hand: the test does not ask the rules what they ask."""
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=scaled(400), deadline=None)
 @given(answers=all_answers())
 def test_what_does_not_meet_a_requirement_is_never_recommended(answers: RingAnswers) -> None:
     advice = advise(answers, release(answers.nodes))

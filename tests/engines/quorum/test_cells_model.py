@@ -15,6 +15,7 @@ from holdfast.engines.quorum.cell_copies import QuorumCell, Stamp
 from holdfast.engines.quorum.rounds import Operation
 from holdfast.lab.checkers import linearizable
 from tests.support.quorum_cells_model import Model
+from tests.support.seeds import scaled
 
 
 def violated(seeds: Sequence[int], size: int, holders: int = 3, readers: int = 2) -> int | None:
@@ -29,7 +30,7 @@ def violated(seeds: Sequence[int], size: int, holders: int = 3, readers: int = 2
 
 @pytest.mark.parametrize("size", [3, 5])
 def test_all_reads_openings_and_puts_are_linearizable(size: int) -> None:
-    assert violated(range(300 // size), size) is None
+    assert violated(range(scaled(300) // size), size) is None
 
 
 @pytest.mark.slow

@@ -29,6 +29,7 @@ from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import UNBOUNDED, Claim, ClaimStatus, State, Turnstile
 from tests.support.engines import EXCLUSIVE
 from tests.support.quorum_model import Node, Rules
+from tests.support.seeds import scaled
 
 Three = list[RedisServer]
 
@@ -301,7 +302,7 @@ def test_a_node_of_the_model_answers_as_the_scripts_do(three: Three) -> None:
     with holdfast.connect(url) as client:
         client.lock("x").acquire().release()  # they count from here on
 
-    @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow], deadline=None)
+    @settings(max_examples=scaled(60), suppress_health_check=[HealthCheck.too_slow], deadline=None)
     @given(STEPS)
     def agree(steps: list[tuple[str, int]]) -> None:
         direct = Direct(url, f"agree {next(names)}")
@@ -387,7 +388,7 @@ def test_a_lock_answers_as_a_free_or_a_held_one_in_whatever_order(three: Three) 
     """No queue: who waits gets it when it asks and nobody has it."""
     names = iter(range(1 << 20))
 
-    @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow], deadline=None)
+    @settings(max_examples=scaled(60), suppress_health_check=[HealthCheck.too_slow], deadline=None)
     @given(
         st.lists(
             st.tuples(st.sampled_from(["enter", "nowait", "leave", "bury", "renew"]), st.sampled_from("abc")),

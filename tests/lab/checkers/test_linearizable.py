@@ -14,6 +14,7 @@ from holdfast.lab.checkers import linearizable, order_search
 from holdfast.lab.checkers.models import UNKNOWN, CellModel, HistoryOperation, Model, RegisterModel, State
 from holdfast.lab.history import Event, by_time
 from tests.support.histories import CellRun, changed, proof, story
+from tests.support.seeds import scaled
 
 GOOD = {
     "a put is refused because another process has written under the same opening": """
@@ -479,21 +480,21 @@ def pruned(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @given(st.integers(0, 1 << 32))
-@settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=scaled(200), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_the_search_finds_an_order_exactly_where_there_is_one(seed: int) -> None:
     found, there_is = judged(RegisterModel(), register_history(Random(seed)))
     assert found == there_is
 
 
 @given(st.integers(0, 1 << 32))
-@settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=scaled(150), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_so_it_does_where_outcomes_are_unknown_and_alike(seed: int) -> None:
     found, there_is = judged(RegisterModel(), raises_history(Random(seed)))
     assert found == there_is
 
 
 @given(st.integers(0, 1 << 32), st.booleans(), st.booleans())
-@settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=scaled(150), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @example(322, True, False)  # two ways to one state, of which one saw what a read saw
 def test_so_it_does_of_cells_right_and_wrong(seed: int, versions: bool, wrong: bool) -> None:
     random = Random(seed)
@@ -509,7 +510,7 @@ def test_so_it_does_of_cells_right_and_wrong(seed: int, versions: bool, wrong: b
 
 
 @given(st.integers(0, 1 << 32))
-@settings(max_examples=12, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=scaled(12), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_what_clients_see_of_the_reference_engine_is_right_and_a_changed_answer_is_noticed(seed: int) -> None:
     random = Random(seed)
     events = CellRun(random, operations=200, clients=6, faults=0.08).run()

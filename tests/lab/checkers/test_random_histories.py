@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from holdfast.lab.checkers import admission, check, fairness, orphans, progress, tokens, writes
 from holdfast.lab.history import Event
 from tests.support.histories import TurnstileRun, changed, without
+from tests.support.seeds import scaled
 
 runs = st.builds(
     lambda seed, capacity, kills: TurnstileRun(Random(seed), capacity=capacity, kills=kills).run(),
@@ -21,7 +22,7 @@ runs = st.builds(
 
 
 @given(runs)
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scaled(60), deadline=None)
 def test_whatever_keeps_the_rule_passes_all_checkers(events: list[Event]) -> None:
     for verdict in check(events):
         assert verdict.ok, verdict.violations
@@ -31,7 +32,7 @@ def test_whatever_keeps_the_rule_passes_all_checkers(events: list[Event]) -> Non
 
 
 @given(runs, st.randoms(use_true_random=False))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scaled(60), deadline=None)
 def test_an_admission_moved_before_the_end_of_what_excludes_it_is_noticed(events: list[Event], random: Random) -> None:
     held = {event["id"]: event for event in events if event["what"] == "own"}
     weights = {event["id"]: event["weight"] for event in events if event["what"] == "ask"}
@@ -53,7 +54,7 @@ def test_an_admission_moved_before_the_end_of_what_excludes_it_is_noticed(events
 
 
 @given(runs, st.randoms(use_true_random=False))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scaled(60), deadline=None)
 def test_a_token_that_fell_is_noticed(events: list[Event], random: Random) -> None:
     owns = [event for event in events if event["what"] == "own"]
     own = random.choice(owns[1:])
@@ -67,7 +68,7 @@ def test_a_token_that_fell_is_noticed(events: list[Event], random: Random) -> No
 
 
 @given(runs, st.randoms(use_true_random=False))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scaled(60), deadline=None)
 def test_an_exclusive_wait_that_another_jumped_is_noticed(events: list[Event], random: Random) -> None:
     capacity = events[0]["capacity"]["k"]
     asks = {event["id"]: event for event in events if event["what"] == "ask"}
@@ -88,7 +89,7 @@ def test_an_exclusive_wait_that_another_jumped_is_noticed(events: list[Event], r
 
 
 @given(runs, st.randoms(use_true_random=False))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scaled(60), deadline=None)
 def test_a_claim_that_stayed_and_a_waiter_that_was_forgotten_are_noticed(events: list[Event], random: Random) -> None:
     owns = [event for event in events if event["what"] == "own"]
     final = next(event for event in events if event["what"] == "final")
@@ -106,7 +107,7 @@ def test_a_claim_that_stayed_and_a_waiter_that_was_forgotten_are_noticed(events:
 
 
 @given(st.integers(0, 1 << 32))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=scaled(60), deadline=None)
 def test_a_set_of_which_an_element_was_lost_or_came_from_nowhere_is_noticed(seed: int) -> None:
     random = Random(seed)
     events: list[Event] = []
