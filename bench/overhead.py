@@ -46,8 +46,7 @@ ID = "0123456789abcdef.00000000"
 class Packed:
     """The prebuilt bytes of the two Redis requests that acquire and release a lock.
 
-    Each request is stored as a list of pieces. Joining the pieces with the id of a lock
-    request gives the bytes to send.
+    Each request is stored as a list of pieces. Joining the pieces with the id of a claim gives the bytes to send.
     """
 
     def __init__(self, namespace: str) -> None:

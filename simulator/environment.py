@@ -32,7 +32,7 @@ class Environment:
         self.turnstiles: dict[str, Turnstile] = {}
         """The turnstiles that clients have used, by address."""
         self.released: set[str] = set()
-        """The ids of the lock requests that a server has confirmed as released."""
+        """The ids of the claims whose release an engine has confirmed."""
         self.tokens = Verdict("handles")
         """The results of the check that a lease's fencing token never changes while the lease is held."""
         self.files: dict[str, Any] = {}

@@ -1,7 +1,7 @@
 """Draw the pictures of the documentation: ``python -m tools.pictures``. A test fails if a picture is out of date.
 
 The pictures are readable on both light and dark backgrounds. Where possible, holdfast itself computes what they show.
-For example, it decides which lock requests are granted, and which node a key belongs to.
+For example, it decides which claims are admitted, and which node a key belongs to.
 """
 
 from __future__ import annotations

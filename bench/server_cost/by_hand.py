@@ -45,8 +45,8 @@ class ByHand(Protocol):
         """Extend the time for which a client has a lock."""
 
     def put(self, value: bytes) -> None:
-        """Overwrite the benchmark's stored value by compare-and-set. The write succeeds only if nobody else has written
-        since this object's previous write.
+        """Overwrite the benchmark's cell by compare-and-set. The write succeeds only if nobody else has written since
+        this object's previous write.
         """
 
     def close(self) -> None: ...

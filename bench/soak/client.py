@@ -190,7 +190,7 @@ def _own(url: str) -> Own:
 
 
 _had: Counter[str] = Counter()
-"""For each in-memory engine's URL, a running total of its tombstones, the records of released lock requests."""
+"""For each in-memory engine's URL, a running total of its tombstones."""
 
 
 def _memory(url: str) -> Stored:

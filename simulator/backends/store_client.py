@@ -204,7 +204,7 @@ class StoreClient:
     def open_map_cell(self) -> OpenedMapCell:
         return OpenedMapCell(self, self._cell)
 
-    # -- Connections to lock servers have the methods below. A store has no locks, so here they raise an error.
+    # A link to an engine has these methods. A store has no locks, so here they raise an error.
 
     async def _unsupported(self, *_: Any) -> Any:
         raise Unsupported("nodes of a store have no locks")

@@ -29,9 +29,7 @@ def forgiven(events: list[Event]) -> list[Event]:
 
 
 def check(events: Sequence[Event]) -> Verdict:
-    """Check that a waiting lock request never succeeds after a simulated administrator has
-    removed it from the queue.
-    """
+    """Check that a waiting claim is never admitted after it was evicted."""
     verdict = Verdict("evicted")
     owns = {event["claim"]: event for event in events if event["what"] == "own"}
     for event in events:

@@ -39,7 +39,7 @@ class Workload:
     tasks: ClassVar[tuple[int, ...]] = (1, 2, 3)
     """The choices for the number of concurrent tasks on each simulated machine. Each run picks one at random.
 
-    Some bugs show only when one client has several lock requests at once.
+    Some bugs show only when one client has several claims at once.
     """
     most_rounds: ClassVar[int] = 3
     ttls_s: ClassVar[tuple[float, ...]] = ()

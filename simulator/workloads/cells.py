@@ -1,4 +1,4 @@
-"""Simulated workloads in which clients read and write a stored value that is protected by a lock.
+"""Simulated workloads in which clients read and write a cell.
 
 Clients also try to write after they have lost the right to do so, for example after their lease has expired.
 """
@@ -16,7 +16,7 @@ from .base import OpenedCell, Workload, acquire_lease, increment, number, open_c
 
 
 class Cells(Workload):
-    """A simulated workload in which clients write a stored value under a lock.
+    """A simulated workload in which clients write a cell under a lock.
 
     Sometimes they also write after they have lost the lock, which must be refused.
     """
@@ -47,7 +47,7 @@ class Cells(Workload):
 
 
 async def read_cell(host: Host, cell: str) -> None:
-    """Read the stored value ``cell`` from the simulated machine ``host``, without holding the value's lock.
+    """Read ``cell`` from the simulated machine ``host``, without holding its lock.
 
     The call and its result are added to the run's event log.
     """

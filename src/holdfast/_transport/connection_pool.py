@@ -106,8 +106,7 @@ class ConnectionPool(Generic[C]):
             self._serve()
 
     def give_back(self, connection: C) -> None:
-        """Return a connection to the pool after use."""
-        # If the connection was lost, all idle connections are closed as well.
+        """Return a connection to the pool. If it was lost, all idle ones are closed as well."""
         if connection.closed or len(self._open) > self._size:
             if connection.closed:
                 self.discard_idle()

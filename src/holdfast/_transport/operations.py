@@ -61,10 +61,11 @@ def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
 
 
 class ParallelOperations:
-    """Operations that advance in lockstep, so that their requests are sent as one batch."""
+    """Operations that advance in lockstep, so that their requests are sent as one batch.
 
-    # Send `requests` and pass the replies to `receive`, until none are left. `results` then has each operation's value
-    # or exception.
+    Send ``requests`` and pass the replies to `receive`, until none are left. ``results`` then has each operation's
+    value or exception.
+    """
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         self._operations = list(operations)

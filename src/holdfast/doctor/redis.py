@@ -33,9 +33,6 @@ def judge(facts: EngineFacts) -> list[Finding]:
     return found + clocks(facts.nodes, CLOCK_WHY)
 
 
-# Each of the following functions checks one aspect of a single Redis server.
-
-
 def version(node: NodeFacts) -> Finding | None:
     release = node.says.get("redis_version")
     if release is None:

@@ -100,7 +100,7 @@ def read_url(text: str) -> SecretUrl:
 
 
 def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
-    """Return the engine (the service that stores locks) for ``target``, which is a URL or a client object.
+    """Return the engine for ``target``, which is a URL or a client object.
 
     ``scope`` says how widely the locks must be shared: within one "process", one "machine", or a "fleet" of machines.
     Raises `Unsupported` if the engine cannot share them that widely.
@@ -130,8 +130,7 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
 
 @hide_variables
 def engine_for(target: Any, namespace: str = "") -> Engine:
-    """Return the engine (the service that stores locks) for ``target``, which is a URL or a client
-    object such as a redis.Redis.
+    """Return the engine for ``target``, which is a URL or a client object such as a redis.Redis.
 
     Raises `Misuse` if the URL is not valid, and `Unsupported` if the engine's client library is not installed.
     """

@@ -1,4 +1,4 @@
-"""The in-memory engine, which keeps locks and stored values within a single process.
+"""The in-memory engine, which keeps turnstiles and cells within a single process.
 
 It is for tests, for the simulator, and for programs that do not coordinate with other processes.
 """

@@ -2,9 +2,6 @@
 
 Python imports the compiled module of this name if there is one, and this file otherwise. The same tests run on both.
 
-This module hashes keys and looks up the node (server) that each belongs to. It also contains the data structures that
-some algorithms search, such as the hash ring.
-
 Code that need not be fast has no C version. It is in `base`, `view` and the module of each algorithm.
 """
 
@@ -51,42 +48,32 @@ def hash_key(key: Key) -> int:
 
 
 def mix(value: int) -> int:
-    """Return a 64-bit number in which every bit depends on all bits of ``value``."""
-    # Different values give different numbers. This is the finalizer of SplitMix64.
+    """Return the finalizer of SplitMix64. Each bit depends on all bits of ``value``, and no two values collide."""
     value = ((value ^ value >> 30) * 0xBF58476D1CE4E5B9) & _MASK
     value = ((value ^ value >> 27) * 0x94D049BB133111EB) & _MASK
     return value ^ value >> 31
 
 
 def points_of(raw: bytes, start: int, stop: int) -> array[int]:
-    """Return the positions of a server's virtual nodes on a consistent hash ring. ``raw`` is the server's name. Virtual
-    nodes are numbered, and those from ``start`` to ``stop - 1`` are included.
-    """
-    # The position of virtual node i is the XXH64 hash of the server's name followed by i as four little-endian bytes.
+    """Return a node's points from ``start`` to ``stop - 1``: the XXH64 of its name and i as 4 little-endian bytes."""
     return array("Q", (xxh64(raw + number.to_bytes(4, "little")) for number in range(start, stop)))
 
 
 class Finder(Protocol):
-    """The core of a consistent hashing algorithm: it maps a key's hash to one of the servers over
-    which keys are distributed.
-    """
+    """The core of an algorithm, which maps a key's hash to the slot of a node."""
 
     def find(self, key_hash: int) -> int:
-        """Return the index of the server that is responsible for keys with the hash ``key_hash``."""
+        """Return the slot of the node for this hash."""
         ...
 
 
 class Ring:
-    """A consistent hash ring. Each server owns several points, which are positions on a circle of 64-bit hash values.
-
-    A key belongs to the owner of the first point at or after the key's hash.
-    """
+    """Points on a circle of 64-bit hashes. A key belongs to the owner of the first point at or after its hash."""
 
     __slots__ = ("guide", "owners", "points", "shift")
 
     def __init__(self, points: Iterable[int], owners: Iterable[int], names: Sequence[str | None]) -> None:
-        # Two nodes may hash to the same point on the ring. Break such ties by node name, so that the ring does not
-        # depend on the order in which the nodes were given.
+        # Equal points are ordered by the nodes' names, so that the order in which these were given does not matter.
         pairs = sorted(zip(points, owners, strict=True), key=lambda pair: (pair[0], names[pair[1]]))
         self._fill([point for point, _ in pairs], [owner for _, owner in pairs])
 
@@ -97,8 +84,7 @@ class Ring:
         # After the last point, the ring begins again. So hashes beyond it belong to the owner of the first point.
         self.points, self.owners = points, owners + owners[:1]
         self.shift = 64 - bits
-        # ``guide`` is a lookup table indexed by the top bits of a hash. Each entry is the index in ``points`` at which
-        # to start searching for that hash.
+        # For the top bits of a hash, `guide` has the index in `points` at which the search starts.
         counts = [0] * ((1 << bits) + 1)
         for point in points:
             counts[(point >> self.shift) + 1] += 1
@@ -109,9 +95,7 @@ class Ring:
         return self.owners[bisect_left(self.points, key_hash, self.guide[top], self.guide[top + 1])]
 
     def walk(self, key_hash: int) -> Iterator[int]:
-        """Yield the number of each server once, in the order in which they appear on the hash
-        ring, starting at ``key_hash``.
-        """
+        """Yield each slot once, in the order of the ring from ``key_hash`` on."""
         at, size = bisect_left(self.points, key_hash), len(self.points)
         seen: set[int] = set()
         for step in range(size):
@@ -121,12 +105,7 @@ class Ring:
                 yield owner
 
     def changed(self, slot: int, added: Iterable[int], removed: Iterable[int], names: Sequence[str | None]) -> Self:
-        """Return a copy of this hash ring in which one server has gained the points ``added`` and
-        lost the points ``removed``.
-
-        ``names`` is the list of all servers. ``slot`` is the changed server's index in that list.
-        """
-        # If two servers have a point at the same position, the server whose name sorts first comes first on the ring.
+        """Return a copy in which the node in ``slot`` has gained and lost these points. Ties go by ``names``."""
         points, owners = list(self.points), self.owners[:-1]
         for point in removed:
             at = bisect_left(points, point)
@@ -157,12 +136,7 @@ def _warn_once() -> None:
 
 
 class Table:
-    """A lookup table for consistent hashing: the names of the nodes (servers), and everything needed
-    to find the node for a key.
-    """
-
-    # To look up a key, `finder` turns the key's hash into an index. `names[index]` is then the name of the
-    # node that the key belongs to.
+    """All that a lookup needs: ``finder`` turns a key's hash into a slot, and ``names[slot]`` is its node."""
 
     __slots__ = ("finder", "hash", "names", "state")
 
@@ -170,19 +144,19 @@ class Table:
         _warn_once()
         self.finder = finder
         self.names = names
-        # `state` holds the settings of the nodes, such as their weights and availability zones.
+        # The nodes' weights and zones.
         self.state = state
         self.hash: Callable[[Key], int] = hash_key if hasher is None else lambda key: hasher(key_bytes(key))
 
 
 class Lookup:
-    """Distributes keys over nodes (servers), and finds the node of a key."""
+    """Distributes keys over nodes, and finds the node of a key."""
 
     # Another thread may replace the table, so each lookup reads this attribute only once.
     _table: Table
 
     def get_node(self, key: Key, *, exclude: Iterable[str] = ()) -> str:
-        """Return the node (server) to which ``key`` belongs. To skip some nodes, pass their names as ``exclude=``."""
+        """Return the node to which ``key`` belongs. To skip some nodes, pass their names as ``exclude=``."""
         if exclude:
             return self._first_but(key, exclude)
         table = self._table
@@ -203,7 +177,7 @@ class Lookup:
         return [names[slot] for slot in self._slots(table, keys)]  # type: ignore[misc]
 
     def locate_slots(self, keys: Iterable[Key]) -> memoryview:
-        """Return the index of the node (server) to which consistent hashing assigns each of the ``keys``.
+        """Return the index of the node to which consistent hashing assigns each of the ``keys``.
 
         The result is a buffer of unsigned 32-bit integers, which numpy can use without copying.
         """
@@ -232,11 +206,9 @@ class Lookup:
 def fill(
     size: int, at: array[int], steps: array[int], slots: array[int], shares: Sequence[float] | None
 ) -> array[int] | None:
-    """Stand in for the C function that builds the lookup table for Maglev consistent hashing.
+    """Return None, so that the caller builds Maglev's table in Python.
 
-    This stub ignores its arguments and returns None. The caller then builds the table in Python.
-
-    In the C version, each server probes the table for free entries, starting at ``at[i]`` with the stride ``steps[i]``.
+    In the C version, each node probes the table for free entries, starting at ``at[i]`` with the stride ``steps[i]``.
     """
     return None
 
@@ -246,9 +218,7 @@ def native(kind: str, *state: Any) -> Finder | None:
 
 
 def own_methods(cls: type) -> None:
-    """Do nothing. This stub is used when the C extension is not available. The C version replaces lookup methods of the
-    consistent-hashing class ``cls`` with faster ones.
-    """
+    """Do nothing. The C version replaces the lookup methods of ``cls`` with faster ones."""
 
 
 def _each(keys: Iterable[Key]) -> Iterable[Key]:

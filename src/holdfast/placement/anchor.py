@@ -45,9 +45,8 @@ class AnchorBuckets:
         # These one-letter names are those of the paper on AnchorHash.
         self._a = array("I", bytes(4 * capacity))
         self._w = array("I", range(capacity))  # lists all buckets, with those in use before the removed ones
-        self._l = array("I", self._w)  # Maps each hash bucket to its position in `_w`, the list of all buckets.
-        # When a hash bucket is removed, another one is moved to its position in the list `_w`. This maps the
-        # removed bucket to the moved one.
+        self._l = array("I", self._w)  # each bucket's position in `_w`
+        # For a removed bucket, the one that took its position in `_w`.
         self._k = array("I", self._w)
         self.removed = array("I")  # the buckets that have been removed, in the order of their removal
 
@@ -66,7 +65,7 @@ class AnchorBuckets:
         self._l[last] = self._l[bucket]
 
     def restore(self) -> None:
-        """Undo the most recent removal of a hash bucket, so that keys are assigned to that bucket again."""
+        """Undo the latest removal."""
         bucket, left = self.removed.pop(), len(self._a) - len(self.removed) - 1
         self._a[bucket] = 0
         self._l[self._w[left]] = left
@@ -177,9 +176,7 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return the length of a list of `size` servers after trimming removed servers off its end. `gone` has
-        # their indexes, in order of removal. For example, `_used([4, 3, 0], 5)` is 3: slots 4 and 3 are trimmed,
-        # and slot 0 stays as a gap.
+        # Return ``size`` without the removed slots at the end: `_used([4, 3, 0], 5)` is 3, and slot 0 stays a gap.
         for slot in gone:
             # Stop at the first removal that was not from the end of the list. Trimming the earlier ones
             # moves no key to another server.

@@ -1,5 +1,5 @@
-"""Measures how evenly keys are spread over nodes (servers). It compares each node's fraction of the keys with the
-fraction expected from its weight.
+"""Measures how evenly keys are spread over nodes. It compares each node's fraction of the keys with the fraction
+expected from its weight.
 """
 
 from __future__ import annotations
@@ -15,13 +15,11 @@ from .node import Node
 from .ring import HashRing
 
 SAMPLE = 1 << 16
-"""The sample size for estimating each node's share of the keys. Sampling is used for algorithms whose shares
-cannot be computed exactly.
-"""
+"""The sample size for algorithms whose shares cannot be computed exactly."""
 
 
 class NodeLoad(NamedTuple):
-    """How much data a node (server) has, and how much it should have by its weight.
+    """How much data a node has, and how much it should have by its weight.
 
     ``share`` is the node's fraction of all data, copies included. ``fair`` is the fraction that matches the node's
     weight.
@@ -39,11 +37,11 @@ class NodeLoad(NamedTuple):
 
 
 class Balance(NamedTuple):
-    """A report of how evenly data is spread over nodes (servers).
+    """A report of how evenly data is spread over nodes.
 
-    ``loads`` maps each node's name to its share of the data. ``source`` says how the shares were determined:
-    ``exact`` if they were calculated, ``sample`` if they were estimated from sample keys, or ``keys`` if they were
-    counted from the user's own keys.
+    ``loads`` maps each node's name to its share of the data. ``source`` says how the shares were determined: ``exact``
+    if they were calculated, ``sample`` if they were estimated from sample keys, or ``keys`` if they were counted from
+    the user's own keys.
     """
 
     loads: dict[str, NodeLoad]
@@ -52,12 +50,12 @@ class Balance(NamedTuple):
 
     @property
     def busiest(self) -> str:
-        """The name of the node (server) that has the most data in relation to its weight."""
+        """The name of the node that has the most data in relation to its weight."""
         return max(self.loads, key=lambda name: self.loads[name].excess)
 
 
 def balance(placement: Placement, replicas: int = 1) -> Balance:
-    """Return how evenly data is spread over the nodes (servers) if every key has ``replicas`` copies.
+    """Return how evenly data is spread over the nodes if every key has ``replicas`` copies.
 
     For a hash ring the result is exact. For other algorithms, the result comes from a sample of 65,536 keys.
     """
@@ -81,7 +79,7 @@ def balance(placement: Placement, replicas: int = 1) -> Balance:
 def counted(
     placement: Placement, counts: Mapping[str, int], replicas: int = 1, exclude: Container[str] = ()
 ) -> Balance:
-    """Return a `Balance` that compares how many keys each node (server) has with how many it should have by its weight.
+    """Return a `Balance` that compares how many keys each node has with how many it should have by its weight.
 
     ``counts`` is the number of keys on each node of ``placement``. ``replicas`` is the number of copies of each key.
     Nodes named in ``exclude`` are left out.

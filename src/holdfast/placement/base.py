@@ -1,9 +1,6 @@
-"""The base class of all algorithms that assign keys to nodes (servers), such as the hash ring.
+"""The base class of all algorithms: construction, changes of nodes, and the checks of arguments.
 
-It handles construction, adding and removing nodes, and argument checks.
-
-Each algorithm supplies a `Finder`, which maps a key's hash to the index of the key's primary node. It may also supply a
-way to update that `Finder` when a single node changes.
+Each algorithm supplies a `Finder`, and perhaps a way to update it when a single node changes.
 """
 
 from __future__ import annotations
@@ -27,19 +24,16 @@ if TYPE_CHECKING:
 
 
 class SlotChange(NamedTuple):
-    """The addition, removal or change of weight of one node (server) in consistent hashing.
-
-    ``slot`` is the node's index in the list of nodes.
-    """
+    """The addition, removal or change of weight of the node in ``slot``."""
 
     slot: int
     name: str
-    old: Node | None  # the server's settings before the change, or None if it was just added
-    new: Node | None  # the server's settings after the change, or None if it was removed
+    old: Node | None  # None if it was just added
+    new: Node | None  # None if it was removed
 
 
 class Placement(PlacementView):
-    """Assigns keys to nodes (servers). This is the base class of all algorithms, such as `HashRing`.
+    """Assigns keys to nodes. This is the base class of all algorithms, such as `HashRing`.
 
     ``nodes`` are names, or a mapping from names to weights or to `Node` objects. Lookups take no lock: each sees the
     nodes before or after a change, never a mixture. Wrong arguments raise `Misuse`, and features that an algorithm
@@ -57,20 +51,12 @@ class Placement(PlacementView):
         super().__init_subclass__(**kwargs)
         own_methods(cls)
 
-    # Each placement algorithm is a subclass that overrides some of the following methods.
-
     def _hasher_of(self, hash: str) -> Hasher | None:
-        """Return the hash function whose name is ``hash``, such as "md5". Return None for the
-        default, XXH64, which is built in.
-        """
+        """Return the hash function of this name, or None for the built-in default."""
         return hasher_of(hash)
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
-        """Build this hashing algorithm's lookup structure, which maps a key's hash to the index of a node (server).
-
-        ``names`` lists the nodes' names by index, with None where a removed node has left a gap. ``nodes`` maps each
-        name to that node's settings, such as its weight.
-        """
+        """Build the finder. ``names`` are by slot, with None where a removed node has left a gap."""
         raise NotImplementedError
 
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
@@ -86,11 +72,8 @@ class Placement(PlacementView):
             size -= 1
         return names[:size]
 
-    # The following methods change the nodes. One thread at a time builds a new lookup table, and publishes it to
-    # readers with a single assignment.
-
     def add_node(self, name: str, weight: float = 1.0, zone: str | None = None) -> None:
-        """Add a node (server), which takes over its share of the keys from the existing nodes.
+        """Add a node, which takes over its share of the keys from the existing nodes.
 
         With most consistent-hashing algorithms, no key moves from one existing node to another.
         """
@@ -107,7 +90,7 @@ class Placement(PlacementView):
             self._publish(table, names, {**table.state.nodes, name: node}, SlotChange(slot, name, None, node))
 
     def remove_node(self, name: str) -> None:
-        """Remove a node (server), and reassign its keys to the remaining nodes.
+        """Remove a node, and reassign its keys to the remaining nodes.
 
         With most consistent-hashing algorithms, all other keys stay where they are.
         """
@@ -125,7 +108,7 @@ class Placement(PlacementView):
             self._publish(table, self._without(table, slot), rest, SlotChange(slot, name, node, None))
 
     def set_weight(self, name: str, weight: float) -> None:
-        """Change the weight of a node (server). A higher weight gives it more keys.
+        """Change the weight of a node. A higher weight gives it more keys.
 
         With most algorithms, no key moves between the other nodes.
         """
@@ -150,11 +133,8 @@ class Placement(PlacementView):
             zones = {name: ("of its own", name) if node.zone is None else (node.zone,) for name, node in nodes.items()}
         return Table(finder, names, self._hasher, PlacementState(nodes, zones, Counter(zones.values())))
 
-    # The following methods plan how to move data when servers change, and copy or serialize this
-    # assignment of keys to servers.
-
     def plan(self, after: Placement, *, keys: Iterable[Key] | None = None, replicas: int = 1) -> Plan:
-        """Return a plan for moving data between servers when nodes change, as in ``old_ring.plan(new_ring)``.
+        """Return a plan for moving data when the nodes change, as in ``old_ring.plan(new_ring)``.
 
         Each step of the plan copies a range of hashes. If you pass ``keys=``, each step copies some of those keys
         instead. Algorithms other than hash rings raise `Unsupported` without ``keys=``.
@@ -168,8 +148,7 @@ class Placement(PlacementView):
         return make_plan(self.copy(), after.copy(), keys, replicas)
 
     def copy(self) -> Self:
-        """Return a copy of this assignment of keys to nodes (servers). Changing the copy's nodes
-        does not affect the original.
+        """Return a copy of this assignment of keys to nodes. Changing the copy's nodes does not affect the original.
 
         This is fast, even with many nodes.
         """
@@ -210,8 +189,6 @@ class Placement(PlacementView):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self).from_dict, (self.to_dict(),)
-
-    # The following methods validate the nodes that the user passes in.
 
     def _checked_nodes(self, nodes: Iterable[str] | Mapping[str, float | Node]) -> dict[str, Node]:
         if isinstance(nodes, str | bytes):

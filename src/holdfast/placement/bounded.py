@@ -1,4 +1,4 @@
-"""Consistent hashing with a limit on the number of keys that each node (server) may get.
+"""Consistent hashing with a limit on the number of keys that each node may get.
 
 The method is by Mirrokni, Thorup and Zadimoghaddam ("Consistent hashing with bounded loads", 2016).
 
@@ -25,7 +25,7 @@ Moves = dict[Key, tuple[str, str]]
 
 
 class BoundedLoads:
-    """Assigns keys to nodes (servers) so that none gets much more than its fair share.
+    """Assigns keys to nodes so that none gets much more than its fair share.
 
     ``placement`` is a `HashRing` or a similar object. Each key goes to the first node with room, in the order that
     ``placement`` gives for the key.
@@ -50,15 +50,14 @@ class BoundedLoads:
         # Maps a node to its keys, in the order in which they were placed.
         self._keys_on: dict[str, dict[bytes, None]] = {}
         self._table: Table | None = None
-        # The largest fraction of all keys that each server may hold, by server name.
+        # The largest share of all keys that each node may have.
         self._bounds: dict[str, Fraction] = {}
-        # Removing keys lowers the number of keys allowed per server. Rebalancing is needed only once the total number
-        # of keys drops to this threshold.
+        # Fewer keys lower the bounds. No node exceeds its own until their number drops to this.
         self._rebalance_at_or_below = -1
 
     @property
     def placement(self) -> Placement:
-        """The `HashRing`, or similar object, that was passed to the constructor. It lists the servers, and gives the
+        """The `HashRing`, or similar object, that was passed to the constructor. It lists the nodes, and gives the
         order in which to try them for each key.
         """
         return self._placement
@@ -75,8 +74,8 @@ class BoundedLoads:
         return {name: math.ceil(keys * bound) for name, bound in self._bounds_of(self._placement).items()}
 
     def assign(self, keys: Iterable[Key]) -> dict[Key, str]:
-        """Spread ``keys`` over the servers so that none gets much more than its fair share. Return
-        a dict from key to server.
+        """Spread ``keys`` over the nodes so that none gets much more than its fair share. Return a dict from key to
+        node.
 
         Pass all keys in one call, because the fair share depends on their total number. Their order does not matter.
         """
@@ -98,16 +97,16 @@ class BoundedLoads:
 
     @property
     def loads(self) -> dict[str, int]:
-        """How many keys each server currently holds, by server name. Only keys added with the method `place` count."""
+        """How many keys each node currently holds, by node name. Only keys added with the method `place` count."""
         with self._writing:
             nodes = self._placement.nodes
             return {name: len(self._keys_on.get(name, ())) for name in sorted({*nodes, *self._keys_on})}
 
     def place(self, key: Key) -> str:
-        """Choose a server that has room for ``key``, remember the choice, and return the server's name. All
-        other keys stay where they are.
+        """Choose a node that has room for ``key``, remember the choice, and return the node's name. All other keys stay
+        where they are.
 
-        A key that already has a server keeps it, unless that server was removed.
+        A key that already has a node keeps it, unless that node was removed.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -122,10 +121,10 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Remove ``key`` from the server that it was assigned to. Return any other keys that moved as a result.
+        """Remove ``key`` from the node that it was assigned to. Return any other keys that moved as a result.
 
-        A server may hold only a certain fraction of all keys. With fewer keys in total, a full server can exceed that
-        limit and must give up keys.
+        A node may hold only a certain fraction of all keys. With fewer keys in total, a full node can exceed that limit
+        and must give up keys.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -139,11 +138,11 @@ class BoundedLoads:
             return self._settled(placement) if len(placement) and len(self) <= self._rebalance_at_or_below else {}
 
     def settle(self) -> Moves:
-        """Rebalance the keys after servers were added or removed. Return the keys that moved, each
-        with its old and new server.
+        """Rebalance the keys after nodes were added or removed. Return the keys that moved, each with its old and new
+        node.
 
-        As few keys as possible move. A removed server loses all its keys. A server with too large a share of the
-        keys loses its newest ones.
+        As few keys as possible move. A removed node loses all its keys. A node with too large a share of the keys loses
+        its newest ones.
 
         Only keys added with the method `place` are affected.
         """
@@ -194,8 +193,7 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The servers have changed, so the keys must be rebalanced. Set the threshold so high that any number of
-            # keys triggers a rebalance.
+            # The nodes have changed, so any number of keys needs a rebalancing.
             self._rebalance_at_or_below = sys.maxsize
         return placement
 
@@ -205,7 +203,7 @@ class BoundedLoads:
         return {name: (1 + _exact(self._epsilon)) * weight / total for name, weight in weights.items()}
 
     def __len__(self) -> int:
-        """Return how many keys are currently assigned to servers. Only keys added with the method `place` count."""
+        """Return how many keys are currently assigned to nodes. Only keys added with the method `place` count."""
         return len(self._node_of)
 
     def __repr__(self) -> str:

@@ -1,6 +1,4 @@
-"""Validates input for hash rings and similar algorithms: their saved form, as `to_dict` returns it, and
-node names given by users.
-"""
+"""Checks the saved form of a placement, as `to_dict` returns it, and the names of nodes."""
 
 from __future__ import annotations
 
@@ -21,10 +19,7 @@ def node_data(node: Node) -> dict[str, Any]:
 
 
 def algorithm_in(data: object) -> object:
-    """Return the name of the algorithm in ``data``, a hash ring or similar object that was saved with `to_dict`.
-
-    Raises `Misuse` if the data is malformed, or was written by a newer release of holdfast.
-    """
+    """Return the algorithm's name in a saved placement. Raises `Misuse` if it is malformed, or from a newer release."""
     fields = checked_mapping(data, "a placement's data")
     # A newer release may use other fields, so check the version first.
     version = fields.get("version", VERSION)
@@ -45,19 +40,15 @@ def algorithm_in(data: object) -> object:
 
 
 def checked_mapping(data: object, what: str) -> dict[str, Any]:
-    """Raise `Misuse` if data is not a mapping, else return it as a dictionary."""
-    # `what` is the name for `data` in the error message.
+    """Return ``data`` as a dict. Raises `Misuse`, which calls it ``what``, if it is not a mapping."""
     if not isinstance(data, Mapping):
         raise Misuse(f"{what} must be a mapping, such as a dict, not {type(data).__name__}")
     return dict(cast(Mapping[str, Any], data))
 
 
 def checked_fields(data: object, what: str, *required: str, optional: str = "") -> dict[str, Any]:
-    """Check that the mapping ``data`` has the expected fields, and return it as a dict.
-
-    All ``required`` fields must be present. The only other field allowed is the one named by ``optional``.
-
-    Raise `Misuse` if a field is missing or unknown. The error message refers to the data as ``what``.
+    """Return ``data`` as a dict. Raises `Misuse` if a ``required`` field is missing, or any but ``optional``
+    is extra.
     """
     fields = checked_mapping(data, what)
     if missing := set(required) - fields.keys():
@@ -70,11 +61,7 @@ def checked_fields(data: object, what: str, *required: str, optional: str = "") 
 
 
 def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None, ...]:
-    """Validate the ordered list of node names in a saved consistent-hashing configuration, and return it as a tuple.
-
-    Raise `Misuse` unless the list ``slots`` names each of ``nodes`` exactly once. It may also contain
-    None where a node was removed.
-    """
+    """Return the saved ``slots``. Raises `Misuse` unless they name each node once, with None for removed ones."""
     if not isinstance(slots, list | tuple):
         raise Misuse(
             "cannot load the saved assignment of keys to nodes: the field 'slots' must be a list of node "
@@ -90,10 +77,7 @@ def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None,
 
 
 def checked_exclude(exclude: Iterable[str]) -> frozenset[str]:
-    """Validate ``exclude``, the names of servers to skip when choosing a server for a key. Return the names as a set.
-
-    Raise `Misuse` if ``exclude`` is not a collection of strings.
-    """
+    """Return ``exclude`` as a set. Raises `Misuse` if it is not a collection of strings."""
     if isinstance(exclude, str | bytes):
         raise Misuse(f"exclude must be a set of names, not one name: write exclude={{{shown(exclude)}}}")
     names: list[object] = list(exclude)

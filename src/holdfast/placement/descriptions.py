@@ -1,6 +1,4 @@
-"""Writes a short summary for users of which nodes (servers) are added, removed or changed, and how
-much data moves as a result.
-"""
+"""Describes a change of nodes for users."""
 
 from __future__ import annotations
 
@@ -11,9 +9,7 @@ from .plan import Plan, Step
 
 
 def in_words(before: Placement, after: Placement, plan: Plan) -> str:
-    """Summarize in a few sentences how the servers differ between the placements ``before`` and ``after``, and how much
-    data the rebalancing ``plan`` moves as a result.
-    """
+    """Say in a few sentences how the nodes differ, and how much data ``plan`` moves."""
     old, new = before.nodes, after.nodes
     came, gone = [name for name in new if name not in old], [name for name in old if name not in new]
     other = [name for name in new if name in old and new[name].weight != old[name].weight]
@@ -47,10 +43,7 @@ def percent(part: float) -> str:
 
 
 def _names_and_verb(names: Sequence[str], one: str, many: str) -> str:
-    """Join node names and a verb into a phrase, such as "cache-1 joins" or "5 nodes join".
-
-    ``one`` and ``many`` are the singular and plural of the verb.
-    """
+    """Return a phrase such as "cache-1 joins" or "5 nodes join"."""
     if len(names) == 1:
         return f"{names[0]} {one}"
     if len(names) <= 3:
@@ -59,9 +52,5 @@ def _names_and_verb(names: Sequence[str], one: str, many: str) -> str:
 
 
 def loser(step: Step) -> str:
-    """Return the name of the server that hands over keys to another server in ``step``,
-    one step of a data migration.
-    """
-    # Any replica can be the `source` of a copy, and it may well keep its keys. The server that gives them up
-    # is `drop`, if there is one.
+    """Return the node that gives up the step's keys. The ``source`` may be any replica, and may well keep them."""
     return step.source if step.drop is None else step.drop

@@ -81,8 +81,7 @@ xxh64 = _fastest()
 
 
 def _digest(name: str) -> Hasher:
-    """Return a hash function that uses the algorithm ``name`` of hashlib."""
-    # The hash function returns the first eight bytes of the digest as a little-endian integer.
+    """Return a hash function that takes the first eight bytes of hashlib's digest ``name``, little-endian."""
     make = getattr(hashlib, name)
 
     def hasher(data: bytes) -> int:
@@ -99,12 +98,10 @@ def _fnv1a_64(data: bytes) -> int:
 
 
 def hasher_of(name: str) -> Hasher | None:
-    """Return the hash function called ``name``, or None if ``name`` is the default, XXH64.
+    """Return the hash function ``name``, or None for the default, XXH64, which is built in.
 
-    None tells the caller to use its own built-in implementation of XXH64.
+    Raises `Misuse` for an unknown name, and `Unsupported` if the function's package is not installed.
     """
-    # Raises `Misuse` if `name` is not a known hash function, and `Unsupported` if the package that
-    # implements it is not installed.
     if name == DEFAULT_HASH:
         return None
     if name in ("md5", "sha1", "sha256", "blake2b"):

@@ -38,13 +38,9 @@ def jump(value: int, buckets: int) -> int:
 
 
 def walk(key_hash: int, slots: int) -> Iterator[int]:
-    """Rank all servers for a key by jump consistent hashing, and yield their numbers, best first. The first server
-    stores the key, and the next ones store its replicas.
-
-    ``key_hash`` is the key's hash. The servers are numbered from 0 to ``slots`` - 1.
+    """Yield all slots in the key's order, best first. Each rank has a jump hash of its own, and moves no
+    earlier one.
     """
-    # Run jump consistent hashing once per position in the ranking. Later runs never change earlier positions, so asking
-    # for one more replica does not move the existing ones.
     inserted: dict[int, int] = {}
     begin, end = 0, min(4, slots)
     while begin < slots:

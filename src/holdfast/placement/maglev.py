@@ -25,9 +25,7 @@ MAX_SIZE = 1 << 26
 
 
 class MaglevEntries:
-    """The lookup table of Maglev hashing. It maps a key's hash to the index of a node."""
-
-    # The index of an entry is the hash modulo the size of the table.
+    """Maglev's table. A hash modulo its size is the index of the entry that has the slot."""
 
     __slots__ = ("_entries", "_size")
 
@@ -71,7 +69,7 @@ class Maglev(Placement):
 
     @property
     def table_size(self) -> int:
-        """The number of entries in the table that Maglev hashing uses to map key hashes to servers."""
+        """The number of entries in the table that Maglev hashing uses to map key hashes to nodes."""
         return self._table_size
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
@@ -95,11 +93,7 @@ class Maglev(Placement):
 
 
 def _filled(size: int, order: list[str], slots: list[int], shares: list[float]) -> array[int]:
-    """Build the lookup table for Maglev hashing. Each of its ``size`` entries holds the ID of a node.
-
-    The three lists have one item for each node. ``order`` has the names, ``slots`` the IDs, and
-    ``shares`` the relative weights.
-    """
+    """Build the table. The lists have an item for each node: its name, its slot and its relative weight."""
     at = array("I", [xxh64(name.encode(), 0) % size for name in order])
     steps = array("I", [xxh64(name.encode(), 1) % (size - 1) + 1 for name in order])
     equal = min(shares) == max(shares)

@@ -30,18 +30,11 @@ class Move(NamedTuple):
 
 
 RangeMoves = tuple[int, int, tuple[Move, ...]]
-"""A range of hash values on a hash ring, and how its data must be copied between nodes: (first hash,
-last hash, copy instructions).
-"""
+"""The first and the last hash of a range, and how its data must be copied."""
 
 
 def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> None:
-    """Check that data can be migrated from ``before`` to ``after``, two hash rings or similar objects.
-
-    Raise `Misuse` if their settings differ, if either has no nodes, or if ``replicas`` is out of range.
-    """
-    # Only the nodes may differ between `before` and `after`. A change of any other setting, such as the hashing
-    # algorithm, would move nearly every key.
+    """Raise `Misuse` if a placement has no nodes, ``replicas`` is out of range, or they differ in more than nodes."""
     one, two = _rules(before), _rules(after)
     different = [f"{rule} is {one.get(rule)!r} before and {two.get(rule)!r} after" for rule in {**one, **two}
                  if one.get(rule) != two.get(rule)]  # fmt: skip
@@ -70,14 +63,7 @@ def _rules(placement: PlacementView) -> dict[str, object]:
 def key_moves(
     before: PlacementView, after: PlacementView, keys: Iterable[AnyKey], replicas: int = 1
 ) -> Iterator[tuple[int, list[tuple[AnyKey, Move]]]]:
-    """Find which of ``keys`` must be copied to other nodes when ``after`` replaces ``before``.
-
-    ``before`` and ``after`` each assign keys to nodes, for example with a hash ring. ``replicas`` is the number of
-    nodes that store each key.
-
-    The keys are checked in batches. For each batch, yield the batch's size and a list of ``(key, move)`` pairs. Each
-    `Move` says from which node to which node the key is copied.
-    """
+    """Yield for each batch of ``keys`` its size, and the ``(key, move)`` pairs that ``after`` calls for."""
     if isinstance(keys, str | bytes):
         raise Misuse(f"keys must be a collection of keys, not one key: write [{shown(keys)}]")
     source, zones = iter(keys), _zones(before, after)
@@ -96,12 +82,7 @@ def key_moves(
 
 
 def range_moves(before: PlacementView, after: PlacementView, replicas: int) -> Iterator[RangeMoves]:
-    """Yield the hash ranges whose data must be copied when the hash ring changes from ``before`` to ``after``.
-
-    Each item has the first and last hash of a range, and a tuple of `Move` objects. Each `Move` says from which node to
-    which the range is copied. ``replicas`` is the number of copies of each key.
-    """
-    # The hash ranges are yielded in ascending order.
+    """Yield, in ascending order, the ranges of hashes whose data must be copied when the ring changes."""
     olds, news = before.arcs(min(replicas, len(before))), after.arcs(min(replicas, len(after)))
     zones = _zones(before, after)
     i = j = first = 0
@@ -124,23 +105,19 @@ def range_moves(before: PlacementView, after: PlacementView, replicas: int) -> I
 
 
 def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | None]) -> tuple[Move, ...]:
-    """Return a `Move` for each node that needs a copy of a key, when the key's replicas change from the nodes ``old``
-    to the nodes ``new``. ``zones`` maps nodes to their availability zones.
-    """
+    """Return a move for each node that is among a key's ``new`` replicas, but not among the ``old`` ones."""
     came = [name for name in new if name not in old]
     if not came:
         return ()
     stay = [name for name in old if name in new]
     left = [name for name in old if name not in new][: len(came)]
-    # Pair each new replica with the old replica to delete after copying, or with None. Put the Nones first, so that
-    # those copies are made while all old replicas still exist.
+    # The copies that delete nothing come first, while all old replicas still exist.
     drops: list[str | None] = [*[None] * (len(came) - len(left)), *left]
     moves: list[Move] = []
     for target, drop in zip(came, drops, strict=True):
-        # Prefer to copy from a server that is in both the old and the new set of replicas. The other old
-        # replicas are about to be deleted.
+        # A replica that stays is preferred, since the others are about to be deleted.
         sources = stay or ([drop] if drop is not None else left)
-        # If possible, copy the key from a server in the same availability zone as the target.
+        # So is one in the target's zone.
         zone = zones.get(target)
         near = [name for name in sources if zones.get(name) == zone] if zone is not None else []
         moves.append(Move((near or sources)[0], target, drop))
@@ -152,12 +129,7 @@ def _zones(before: PlacementView, after: PlacementView) -> dict[str, str | None]
 
 
 def fair_copies(nodes: Mapping[str, Node], replicas: int = 1) -> dict[str, float]:
-    """Return the fraction of all keys that each node should store, according to its weight.
-
-    ``replicas`` is the number of nodes that store each key. For example, with 2 replicas on 4 equal nodes, each node
-    should store 0.5 of the keys.
-    """
-    # A node stores at most one copy of a key, so there cannot be more copies than nodes.
+    """Return the fraction of all keys that each node should store by its weight. None stores two copies of a key."""
     left, weight = float(min(replicas, len(nodes))), sum(node.weight for node in nodes.values())
     fair: dict[str, float] = {}
     for name, node in sorted(nodes.items(), key=lambda item: (-item[1].weight, item[0])):

@@ -62,12 +62,9 @@ class ProbePoints:
         return native("nearest", ring, len(self._probes))
 
     def walk(self, key_hash: int) -> Iterator[int]:
-        """Yield the numbers of all nodes in order of preference for the key with the hash ``key_hash``: first its
-        primary node, then the nodes for its replicas.
-        """
+        """Yield all slots in the key's order, best first."""
         points, size = self._places, len(self.points)
-        # A key is hashed to several positions on the hash ring, called probes. This heap finds the node that comes
-        # soonest after any probe. Its entries are (distance, probe number, node index).
+        # A heap of (distance, probe number, index of the node), for the node that comes soonest after any probe.
         nearest: list[tuple[int, int, int]] = []
         for number, step in enumerate(self._probes):
             probe = mix((key_hash + step) & _MASK)

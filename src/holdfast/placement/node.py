@@ -1,6 +1,4 @@
-"""Defines `Node`: the weight and zone of a server on a hash ring, or in another algorithm
-that assigns keys to servers.
-"""
+"""`Node`: a weight and a zone."""
 
 from __future__ import annotations
 
@@ -8,7 +6,7 @@ from typing import NamedTuple
 
 
 class Node(NamedTuple):
-    """The weight and the zone of a node (server) to which keys are assigned.
+    """The weight and the zone of a node to which keys are assigned.
 
     A node of weight 2 gets twice as many keys as one of weight 1. A zone is a group of nodes that may fail together,
     such as a rack.

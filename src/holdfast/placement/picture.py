@@ -23,9 +23,7 @@ SLICES = 1440
 which is less than a pixel.
 """
 ROWS = 40
-"""The maximum number of bars in a chart of each node's share of the data. If there are more nodes, the last bar
-combines those that do not fit.
-"""
+"""The most bars in a chart. The last one combines the nodes that do not fit."""
 COLUMN = 20
 FLOWS = 12
 LEFT, RIGHT, TOP = 40, 500, 64
@@ -38,13 +36,13 @@ Span = tuple[float, float]
 
 
 class ShareBar(NamedTuple):
-    """A bar in a chart that shows how much data a server has."""
+    """A bar in a chart that shows how much data a node has."""
 
     name: str
-    # In a before-and-after bar chart, the fraction of all data that this server held before. None in other charts.
+    # The share before the change, if the chart shows one.
     before: float | None
     now: float
-    # The colour of this server's bar in the chart. Empty for the bar that sums up several servers.
+    # The colour. It is empty for the bar that sums up several nodes.
     paint: str
 
 
@@ -80,10 +78,10 @@ def picture(placement: Placement, shares: Balance | None = None, caption: str = 
 def change_picture(
     before: Placement, after: Placement, plan: Plan, loads: tuple[Balance, Balance] | None = None, caption: str = ""
 ) -> str:
-    """Return an SVG picture of how data moves between servers when ``before``, a hash ring or similar object, is
-    replaced by ``after``. ``plan`` lists the moves.
+    """Return an SVG picture of the data that ``plan`` moves.
+
+    ``loads`` has the nodes' shares before and after the change. It is computed if omitted.
     """
-    # `loads` gives each node's share of the data before and after the change. It is computed if omitted.
     before, after = before.copy(), after.copy()
     old, new = loads or (balance(before, plan.replicas), balance(after, plan.replicas))
     caption = caption or in_words(before, after, plan)
@@ -119,11 +117,7 @@ def _middle(canvas: Canvas, centre: tuple[float, float], big: str, below: str) -
 
 
 def _bars(canvas: Canvas, rows: Sequence[ShareBar], x: float, top: float, width: float, beside: float = 0) -> float:
-    """Draw a bar chart with one bar for each of ``rows``, and return the y coordinate of its bottom edge.
-
-    The chart's top left corner is at (``x``, ``top``). If a drawing stands next to the chart, pass its height as
-    ``beside`` to centre the bars vertically against it.
-    """
+    """Draw a bar chart, centred against a drawing of the height ``beside``. Return the y of its bottom edge."""
     rows = _summed(rows)
     columns = 1 if len(rows) <= COLUMN else 2
     lines = -(-len(rows) // columns)
@@ -159,11 +153,7 @@ def _bar(
 
 
 def _summed(rows: Sequence[ShareBar]) -> Sequence[ShareBar]:
-    """Shorten a bar chart with one bar per server to at most `ROWS` bars. The smallest bars are merged
-    into one, labelled "N others".
-
-    If the bars have both old and new values, those that changed least are merged instead.
-    """
+    """Return at most `ROWS` bars. The smallest, or those that changed least, are merged into "N others"."""
     if len(rows) <= ROWS:
         return rows
     ranked = sorted(rows, key=lambda row: (-abs(row.now - (row.before or 0.0)), -row.now, row.name))
@@ -173,9 +163,7 @@ def _summed(rows: Sequence[ShareBar]) -> Sequence[ShareBar]:
 
 
 def _rings(canvas: Canvas, plan: Plan, paints: Mapping[str, str], top: float) -> float:
-    """Draw the key ranges that ``plan`` moves as two concentric rings, coloured by their old nodes (inner ring) and new
-    nodes (outer ring). Return the y coordinate of the bottom.
-    """
+    """Draw the moving ranges by their old nodes (inner ring) and new nodes (outer). Return the y of the bottom."""
     centre = (CENTRE_X, top + OUTER + 4)
     inner, outer, width = OUTER - 56, OUTER - 18, 36
     canvas.circle(centre, inner, width, "stays")
@@ -197,11 +185,10 @@ def _rings(canvas: Canvas, plan: Plan, paints: Mapping[str, str], top: float) ->
 
 
 def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None]]:
-    # This function splits a hash ring into arcs, for a picture of which keys a rebalancing moves. It yields where each
-    # arc ends, together with `(old server, new server)`, or None if the keys there do not move.
+    # Yield the end of each arc, with its old and its new node, or None if its keys stay.
     end = -1
     for step in steps:
-        # A range of hashes appears in `steps` once for each replica that moves. Yield each range only once.
+        # A range is in `steps` once for each replica that moves.
         if isinstance(step, RangeStep) and step.first > end:
             if step.first > end + 1:
                 yield step.first - 1, None
@@ -229,8 +216,7 @@ def _spans(arcs: Iterable[tuple[int, Owner]]) -> dict[Owner, list[Span]]:
 
 
 def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
-    # This function simplifies a hash ring for drawing, by turning its many tiny arcs into `SLICES` equal slices. Each
-    # slice gets one owner. Rounding errors carry over to the next slice, so each owner keeps about its true share.
+    # Each of `SLICES` equal slices gets one owner. Rounding errors carry over, so each keeps about its true share.
     owed: Counter[Owner] = Counter()
     index = start = 0
     for number in range(1, SLICES + 1):
@@ -318,11 +304,7 @@ def _paint_flows(
 
 
 def apart(places: Sequence[float], least: float, low: float, high: float) -> list[float]:
-    """Spread out the labels of a chart so that they do not overlap, and return their new positions.
-
-    ``places`` has the preferred positions, in ascending order. ``least`` is the minimum distance between neighbours.
-    Labels are also moved into the range from ``low`` to ``high``.
-    """
+    """Return the ascending ``places`` of labels, moved at least ``least`` apart, and between ``low`` and ``high``."""
     found: list[float] = []
     for place in places:
         found.append(max(place, low, found[-1] + least if found else low))

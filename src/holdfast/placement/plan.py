@@ -1,8 +1,8 @@
-"""Migration plans: the steps that move data when nodes (servers) join or leave a hash ring or similar structure.
+"""Migration plans: the steps that move data when nodes join or leave a hash ring or similar structure.
 
-A step copies one range of hashes, or a list of keys, from a node that has them to a node that needs them. The
-steps depend only on the old ring, the new ring and the keys. Computing a plan again, or loading it from a file,
-therefore gives the same steps.
+A step copies one range of hashes, or a list of keys, from a node that has them to a node that needs them. The steps
+depend only on the old ring, the new ring and the keys. Computing a plan again, or loading it from a file, therefore
+gives the same steps.
 
 It is safe to repeat a step. After a crash, continue with the first step that was not recorded as done.
 """
@@ -32,11 +32,11 @@ KEYS_A_STEP = 1000
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step of a rebalancing plan, which copies data from one node (server) to another.
+    """One step of a rebalancing plan, which copies data from one node to another.
 
-    The data is copied from the node named ``source`` to the one named ``target``. ``drop`` names the node
-    that can delete its copy afterwards, or is None if no copy is deleted. ``number`` is the step's position
-    in the plan, starting at 0.
+    The data is copied from the node named ``source`` to the one named ``target``. ``drop`` names the node that can
+    delete its copy afterwards, or is None if no copy is deleted. ``number`` is the step's position in the plan,
+    starting at 0.
     """
 
     number: int
@@ -85,7 +85,7 @@ class KeyStep(Step):
 
 @dataclass(frozen=True)
 class Plan:
-    """A plan for moving data after nodes (servers) were added or removed. `Placement.plan` creates it."""
+    """A plan for moving data after nodes were added or removed. `Placement.plan` creates it."""
 
     before: str
     """A checksum of the old configuration: the nodes and hashing settings before the migration.
@@ -118,9 +118,9 @@ class Plan:
 
     @property
     def least(self) -> float:
-        """The minimum fraction of all data that has to move to rebalance the servers after some were added or removed.
+        """The minimum fraction of all data that has to move to rebalance the nodes after some were added or removed.
 
-        This plan's actual fraction, `moved`, is higher if any server both receives and gives up data.
+        This plan's actual fraction, `moved`, is higher if any node both receives and gives up data.
         """
         gain: Counter[str] = Counter()
         for step in self.steps:
@@ -143,7 +143,7 @@ class Plan:
         return size / total if total else 0.0
 
     def covers(self, key: Key) -> bool:
-        """Return whether this rebalancing plan copies ``key`` to another server.
+        """Return whether this rebalancing plan copies ``key`` to another node.
 
         If the plan was made for a given list of keys, the result is False for all other keys.
         """
@@ -165,7 +165,7 @@ class Plan:
     def place(self, key: Key) -> int:
         """Return the hash of ``key``, which is its position on the hash ring.
 
-        Data is moved between servers in ranges of hashes. Use the result to tell which range contains ``key``.
+        Data is moved between nodes in ranges of hashes. Use the result to tell which range contains ``key``.
         """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
@@ -276,14 +276,10 @@ class Plan:
 
 
 def make_plan(before: PlacementView, after: PlacementView, keys: Iterable[Key] | None, replicas: int) -> Plan:
-    """Return a plan for moving data between servers when ``after`` replaces ``before``.
+    """Return the plan for ``keys``, or for ranges of hashes if that is None.
 
-    ``before`` and ``after`` each assign keys to servers, for example with a hash ring. ``replicas`` is the number of
-    servers that store each key.
-
-    ``keys`` are the keys to plan for. If it is None, the plan covers ranges of hashes instead.
+    No other thread may change ``before`` or ``after`` during this call.
     """
-    # The caller must ensure that no other thread changes the servers in `before` or `after` during this call.
     check_pair(before, after, replicas)
     found: tuple[tuple[Step, ...], int | None]
     if keys is None:
@@ -313,8 +309,7 @@ def _key_steps(
         for key, move in moving:
             found[move].append(key)
     steps: list[KeyStep] = []
-    # Each migration step copies keys between servers, and some steps then delete the old copy. Put the steps that
-    # delete last, because the others may still need to read that copy.
+    # The steps that delete come last, because the others may still read that copy.
     for move in sorted(found, key=lambda move: (move.drop is not None, move.source, move.target, move.drop)):
         ordered = sorted(found[move], key=key_bytes)
         for start in range(0, len(ordered), KEYS_A_STEP):

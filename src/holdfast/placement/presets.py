@@ -27,14 +27,12 @@ _WORD = (1 << 32) - 1
 
 
 class _Circle(Placement):
-    """Base class of hash rings that are compatible with other software, such as memcached clients or Envoy: they assign
-    each key to the same server as that software does.
-    """
+    """The base of rings that assign each key to the same node as some other software does."""
 
     minimal: ClassVar[bool] = False
 
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:
-        """Yield each point on the hash ring, together with the number of its server."""
+        """Yield each point with the slot of its node."""
         raise NotImplementedError
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
@@ -87,7 +85,7 @@ class Ketama(_Circle):
 
     @property
     def points(self) -> int:
-        """The number of points that a server of average weight has on the hash ring."""
+        """The number of points that a node of average weight has on the hash ring."""
         return self._count
 
     def _hasher_of(self, hash: str) -> Hasher:

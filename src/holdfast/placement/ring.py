@@ -26,9 +26,7 @@ from .node import Node
 LAST = (1 << 64) - 1
 """The highest hash."""
 MAX_POINTS = 1 << 20
-"""The maximum number of points (virtual nodes) that one server may have on a hash ring. A server's number is its weight
-times the ring's option ``points=``.
-"""
+"""The most points that one node may have."""
 
 
 MAX_RING_POINTS = 1 << 24
@@ -91,8 +89,7 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # No options need to be compared to tell whether two hash rings are equal. Comparing
-        # their virtual nodes is enough.
+        # The points decide, however they came about.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
@@ -126,9 +123,7 @@ class HashRing(Placement):
                 )
 
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:
-        """Return the positions on the hash ring of the virtual nodes of the server ``name``. Only those numbered from
-        ``start`` up to, but not including, ``stop`` are computed.
-        """
+        """Return the points of the node ``name`` from ``start`` to ``stop - 1``."""
         raw, hasher = name.encode(), self._hasher
         if hasher is None:
             return points_of(raw, start, stop)

@@ -43,10 +43,8 @@ _INTERPOLATION_BITS = BITS - LINES - 11
 
 @cache
 def log2_table() -> tuple[int, ...]:
-    """Return a lookup table of base-2 logarithms for evenly spaced values from 1 to 2, as fixed-point
-    integers in units of ``2**-BITS``.
-    """
-    # Floating-point results differ between machines, so compute with integers only.
+    """Return the logarithms of evenly spaced values from 1 to 2, in units of ``2**-BITS``."""
+    # Floating-point results differ between machines, so this uses only integers.
     scale, logs = 1 << 128, [0]
     for n in range(1 << LINES, 2 << LINES):
         # ln((n + 1) / n) = 2 * (x + x**3 / 3 + x**5 / 5 + …) where 1 / x = 2 * n + 1
@@ -59,10 +57,7 @@ def log2_table() -> tuple[int, ...]:
 
 
 def minus_log2(value: int) -> int:
-    """Return ``-log2(value / 2**64)`` as a fixed-point integer, in units of ``2**-BITS``. All
-    machines get the same result.
-    """
-    # The approximation below is monotonic, like the exact -log2: a larger `value` never gives a larger result.
+    """Return ``-log2(value / 2**64)`` in units of ``2**-BITS``. It is monotonic, and the same on all machines."""
     table = log2_table()
     value |= 1
     zeros = 64 - value.bit_length()
@@ -73,10 +68,7 @@ def minus_log2(value: int) -> int:
 
 
 class Scores:
-    """Finds the node for a key by rendezvous hashing: each node gets a score for the key, and the lowest wins."""
-
-    # The score is computed from a hash: the higher the hash, the lower the score. So if all nodes have the same weight,
-    # this class takes a shortcut and picks the highest hash.
+    """Finds the node with the lowest score. If all weights are equal, that is the one with the highest hash."""
 
     __slots__ = ("_seeds", "_slots", "_weights", "seeds")
 
@@ -97,9 +89,7 @@ class Scores:
         return native("best", array("Q", self._seeds), array("I", self._slots), self._weights, log2_table())
 
     def walk(self, key_hash: int) -> Iterator[int]:
-        """Yield the indexes of all nodes, from the best to the worst rendezvous hashing score for the key
-        whose hash is ``key_hash``.
-        """
+        """Yield all slots in the key's order, best first."""
         ranked = self._ranked(self._numbers(key_hash))
         heapify(ranked)
         while ranked:
@@ -128,10 +118,6 @@ class Scores:
 def scores_of(
     names: tuple[str | None, ...], nodes: Mapping[str, Node], known: Mapping[str, int] = MappingProxyType({})
 ) -> Scores:
-    """Return a `Scores` object, which ranks servers for any key by rendezvous hashing.
-
-    Each server is identified by its index in ``names``. Unused indexes hold ``None``. ``nodes`` supplies the servers'
-    weights. ``known`` is a cache that maps server names to their hashes.
-    """
+    """Return the scores of the nodes, whose ``names`` are by slot. ``known`` has hashes of names from before."""
     slots = {name: slot for slot, name in enumerate(names) if name is not None}
     return Scores(slots, {name: node.weight for name, node in nodes.items()}, known)

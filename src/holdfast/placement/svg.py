@@ -72,9 +72,7 @@ def text_width(text: str, size: float = 13) -> float:
 
 
 def _cut(text: str, width: float, size: float, head: float) -> str:
-    """Shorten ``text`` with an ellipsis until it fits into ``width`` when it is drawn at the font size ``size``."""
-    # `head` sets the position of the ellipsis, from 0 to 1. With 1, the start of the text is kept and the end is cut
-    # off. With 0, the end is kept.
+    """Shorten ``text`` to ``width`` by an ellipsis. ``head`` is the share of what is kept that comes from its start."""
     for length in range(len(text), 0, -1):
         first = round(length * head)
         shown = text if length == len(text) else f"{text[:first]}…{text[len(text) - length + first :]}"

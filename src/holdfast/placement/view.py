@@ -1,8 +1,7 @@
-"""The read-only methods that hash rings and all similar algorithms share, such as looking up the nodes of a key, or
-computing a checksum of the configuration.
+"""The read-only methods that all algorithms share.
 
-Each algorithm has its own code to find a key's first node. This file spreads replicas over zones and skips excluded
-nodes for all of them. It also orders a key's remaining nodes, unless the algorithm has its own order.
+Each algorithm finds a key's first node. This file spreads replicas over zones and skips excluded nodes. It also orders
+a key's remaining nodes, unless the algorithm has its own order.
 """
 
 from __future__ import annotations
@@ -24,27 +23,22 @@ from .scores import Scores, scores_of
 
 @dataclass(slots=True)
 class PlacementState:
-    """A snapshot of the nodes (servers) over which a hashing algorithm distributes keys, and of
-    the zones that they are in.
-    """
+    """The nodes of a placement, and their zones."""
 
     nodes: Mapping[str, Node]
-    # Maps each server's name to its availability zone, as a tuple such as `("rack-1",)`. A server without a zone gets a
-    # unique dummy tuple. The mapping is empty if no server has a zone.
+    # Each node's zone, such as `("rack-1",)`, or a unique tuple if it has none. Empty if no node has a zone.
     zones: Mapping[str, tuple[str, ...]]
     sizes: Mapping[tuple[str, ...], int]
     """The number of nodes in each zone."""
     scores: Scores | None = None
-    """An object that ranks the nodes for a key by rendezvous hashing, to choose where the key's replicas go.
-    None until it is first needed.
-    """
+    """The rendezvous scores that order a key's replicas. None until they are first needed."""
 
 
 class PlacementView(Lookup):
-    """A read-only mapping from keys to the nodes (servers) that they belong to.
+    """A read-only mapping from keys to the nodes that they belong to.
 
-    Lookups need no lock. If the set of nodes changes meanwhile, a lookup sees either the old set or
-    the new one, never a mixture.
+    Lookups need no lock. If the set of nodes changes meanwhile, a lookup sees either the old set or the new one, never
+    a mixture.
     """
 
     algorithm: ClassVar[str]
@@ -121,8 +115,7 @@ class PlacementView(Lookup):
         )
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        # Yield the key's primary server first, and then its fallback servers. Each key has its own order of fallbacks,
-        # so a failed server's keys spread evenly over the rest.
+        # Each key has its own order after its first node, so a failed node's keys spread evenly over the rest.
         assert table.finder is not None
         primary = table.finder.find(key_hash)
         yield cast(str, table.names[primary])
@@ -156,8 +149,6 @@ class PlacementView(Lookup):
 
     def _refuse_empty(self) -> Misuse:
         return Misuse("there are no nodes: call add_node first")
-
-    # The following properties and methods give information about the nodes (servers) over which keys are distributed.
 
     @property
     def nodes(self) -> Mapping[str, Node]:
@@ -193,8 +184,6 @@ class PlacementView(Lookup):
     def _described_size(self) -> str:
         return f"{len(self)} nodes"
 
-    # The following methods serve to compare and save a consistent-hashing configuration.
-
     def fingerprint(self) -> str:
         """Return a short hash of everything that determines which nodes a key is assigned to.
 
@@ -207,8 +196,7 @@ class PlacementView(Lookup):
         for index, node in enumerate(nodes.values()):
             if node.zone is not None:
                 zones[node.zone].append(index)
-        # Ignore availability zones that contain only one server, or every server. They do not affect where replicas go,
-        # so they must not change this configuration's checksum.
+        # A zone with one node, or with all, does not affect where replicas go, so it must not change the fingerprint.
         zone_numbers = {
             index: first + 1
             for first, *others in zones.values()
@@ -225,8 +213,8 @@ class PlacementView(Lookup):
         return f"{xxh64(repr(parts).encode(errors='surrogatepass'), 0):016x}"
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the servers and hashing settings as a dict that can be saved as JSON or TOML.
-        `from_dict` reads it back.
+        """Return the nodes and hashing settings as a dict that can be saved as JSON or TOML. `from_dict`
+        reads it back.
         """
         table = self._table
         nodes = {name: node_data(node) for name, node in sorted(table.state.nodes.items())}

@@ -10,7 +10,7 @@ this list:
 - `protocol`: reads and writes that a quorum of nodes confirms.
 - `transport`: the connections to the nodes, and what a client knows about their health.
 - `node`: how a node carries out requests, as Redis scripts and in Python.
-- `data`: the types for the list of nodes, for stored values and for requests, and a cache of values that were read.
+- `data`: the types for the map, for records and for requests, and a cache of values that were read.
 """
 
 from functools import partial

@@ -77,10 +77,7 @@ def _check_exists(map: StoreMap) -> None:
 
 @contextmanager
 def _opened(client: Client | None, name: str, map: StoreMap | None) -> Generator[ShardedStore]:
-    """Open the key-value store ``name`` for the duration of a ``with`` block.
-
-    ``map`` lists the store's servers. If it is None, ``client`` fetches that list from its lock server.
-    """
+    """Open the store ``name`` for a ``with`` block. Without a ``map``, ``client`` loads it from its engine."""
     if map is None:
         assert client is not None
         store = ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)

@@ -47,17 +47,14 @@ class CellPut(NamedTuple):
     # The data to save for an accepted write: the value, its new version and the writer's fencing token. If the write
     # was refused or was a duplicate, `head` is None.
     head: CellHead | None = None
-    # A stored value can have key-value pairs attached. These are the pairs to update. A key mapped to None is deleted.
+    # The entries to update. A key mapped to None is deleted.
     entries: Mapping[str, bytes | None] = {}
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Record a lock holder's fencing token on a stored value, so that only this holder can write the value.
+    """Raise the fence of a cell, whose ``head`` is None if it is new.
 
-    ``fence`` contains the token. ``head`` is the value's current state, or None if the value is new.
-
-    Return a `CellReply` and the new state. That is ``head`` itself if there is nothing to store. A refusal has
-    no value.
+    Return the reply and the new state. That is ``head`` itself if there is nothing to store. A refusal has no value.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)
@@ -82,10 +79,10 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellPut:
-    """Apply a compare-and-swap write to a stored value. Return the reply for the writer, and the new state to save.
+    """Apply a compare-and-swap write to a cell. Return the reply for the writer, and the new state to save.
 
-    The writer's fencing token ``fence`` and its ``version`` must both equal those in ``head``, the current state. Even
-    a higher token is refused: a new lock holder must call `open_cell` first.
+    The writer's ``fence`` and ``version`` must both equal those in ``head``, the current state. Even a higher token is
+    refused: a new lock holder must call `open_cell` first.
 
     ``value`` is the new value, or None to keep the old one. ``changes`` updates the entries. ``existing`` has the keys
     of the stored entries, or at least those among `keys_to_look_up`. A retry with the same ``op_id``, which must not be

@@ -110,9 +110,11 @@ def ask_each(servers: Sequence[tuple[str, Callable[[], NodeFacts]]]) -> list[Nod
 
 
 def measure(call: Callable[[], Any], measure_s: float, count: int = MAX_CALLS) -> list[float]:
-    """Call a function repeatedly, and return how many seconds each call took."""
-    # Measuring stops after `count` calls or `measure_s` seconds, whichever comes first. The first call is not measured,
-    # because it may be slower than all later calls.
+    """Call a function repeatedly, and return how many seconds each call took.
+
+    Measuring stops after `count` calls or `measure_s` seconds, whichever comes first. The first call is not measured,
+    because it may be slower than all later calls.
+    """
     call()
     until = monotonic() + measure_s
     took_s: list[float] = []

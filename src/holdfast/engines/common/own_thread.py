@@ -12,10 +12,11 @@ T = TypeVar("T")
 
 
 def in_own_thread(function: Callable[[], T]) -> T:
-    """Call ``function`` in a new thread, where no signal handler can interrupt it."""
-    # Python runs signal handlers only in the main thread. A handler that interrupted `function` there could wait
-    # forever for a mutex that `function` holds. The caller gets the function's result or exception. If the caller is
-    # interrupted, the function still runs to completion.
+    """Call ``function`` in a new thread, where no signal handler can interrupt it, and return or raise its outcome.
+
+    If the caller is interrupted, the function still runs to completion.
+    """
+    # In the main thread, a handler could wait for ever for a mutex that `function` holds.
     done: ThreadQueue[tuple[T | None, BaseException | None]] = ThreadQueue()
 
     def call() -> None:

@@ -41,7 +41,7 @@ It is pickled to reach those processes, so it must be a module-level function or
 
 
 class Counted:
-    """A wrapper for a lock engine that counts the requests sent to it, for benchmarks."""
+    """A wrapper for an engine that counts the requests sent to it, for benchmarks."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine

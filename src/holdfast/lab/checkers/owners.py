@@ -78,8 +78,10 @@ def check(events: Iterable[Event]) -> Verdict:
 
 
 def gaps(events: Iterable[Event]) -> Iterator[Gap]:
-    """Yield each period in which a lock had no holder. The time before a lock's first acquisition is not included."""
-    # The events are in time order, so the periods are yielded in the order in which they end.
+    """Yield each period in which a lock had no holder. The time before a lock's first acquisition is not included.
+
+    The events are in time order, so the periods are yielded in the order in which they end.
+    """
     holders = Holders()
     without: dict[Name, float] = {}
     for event in events:

@@ -34,7 +34,6 @@ class QuorumServers(ServerGroup[RedisServer]):
 
 
 def url_of(nodes: list[RedisServer] | list[int]) -> str:
-    """Return the URL with which a client uses several Redis servers as a quorum."""
-    # `nodes` are the servers or their ports.
+    """Return the URL of a quorum of Redis servers, given as servers or ports."""
     ports = [node if isinstance(node, int) else node.port for node in nodes]
     return "redis+quorum://" + ",".join(f"127.0.0.1:{port}" for port in ports)

@@ -55,8 +55,10 @@ class EnsembleMember(ServerProcess):
     """A test server that runs either standalone or as one member of a replicated cluster (an ensemble)."""
 
     def leads(self) -> bool:
-        """Return whether this server is the leader of its ensemble."""
-        # The result is False if the server cannot be reached.
+        """Return whether this server is the leader of its ensemble.
+
+        The result is False if the server cannot be reached.
+        """
         raise NotImplementedError
 
 

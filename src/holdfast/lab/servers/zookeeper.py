@@ -21,8 +21,10 @@ TICK_MS = 500
 
 
 def classpath(*more: str) -> str:
-    """Return the Java class path for running a ZooKeeper server."""
-    # `more` names further archives to include. Raises `NotInstalled` if ZooKeeper is not installed.
+    """Return the Java class path for running a ZooKeeper server.
+
+    `more` names further archives to include. Raises `NotInstalled` if ZooKeeper is not installed.
+    """
     folder = programs_folder("zookeeper")
     if folder is not None:
         return f"{folder}/*"

@@ -1,8 +1,5 @@
 """What a node does, in Python, on any `KeyValues`. SQLite nodes and the simulator use it.
 
-The data is kept in any object with the `KeyValues` interface. Nodes that are SQLite files use this code, and
-so does the test simulator.
-
 Redis servers run the Lua scripts instead, which follow the same steps. tests/store/node/test_scripts.py
 checks that the two implementations agree.
 """

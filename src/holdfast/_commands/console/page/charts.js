@@ -1,4 +1,4 @@
-// Two charts of the last 15 minutes. One shows how long it took to call the lock server and to take a lock. The other
+// Two charts of the last 15 minutes. One shows how long it took to call the engine and to take a lock. The other
 // shows how many clients were waiting.
 
 import { element, create, set_text } from "./dom.js";

@@ -69,7 +69,7 @@ async function* events(body) {
 
 // Call `then` when the tab has been hidden for HIDDEN_MS, or when the user leaves the page. Return a function that
 // cancels this.
-// The caller disconnects at that point. A hidden tab then puts no load on the lock server, and uses none of the few
+// The caller disconnects at that point. A hidden tab then puts no load on the engine, and uses none of the few
 // connections that a browser allows per host.
 function hidden(then) {
   let timer;
