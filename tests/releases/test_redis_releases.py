@@ -45,8 +45,10 @@ def held_by(look: Observer, name: str, token: int, waiting: int) -> None:
 
 @pytest.mark.parametrize("name", ["used", "never used"])
 def test_where_the_first_release_is_in_use_its_processes_take_their_turns(
-    server: LiveRedis, connect: Connect, older: Callable[[], Peer], name: str
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
+    if name == "never used":
+        monkeypatch.setenv("HOLDFAST_REDIS_LOCK_LAYOUT", "1")
     first, last = older(), older()
     first.do("acquire", "used", TTL_S)
     first.do("release")
@@ -163,17 +165,16 @@ def test_a_process_of_the_first_release_is_noticed_by_a_lock_that_it_has_release
 
 
 @pytest.mark.parametrize("first", ["lock", "semaphore"])
-def test_the_first_release_is_remembered_when_the_server_loses_its_traces(
-    server: LiveRedis, connect: Connect, older: Callable[[], Peer], first: str
+def test_the_first_release_stays_announced_when_the_server_loses_its_data(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer], monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
-    old = older()
-    old.do("acquire", "x", TTL_S)
-    old.do("release")
+    unaware = connect(server.url)
+    monkeypatch.setenv("HOLDFAST_REDIS_LOCK_LAYOUT", "1")
     client = connect(server.url)
     client.lock("x").acquire().release()
     server.client.flushall()  # as by a restart without persistence
     (client.lock("x") if first == "lock" else client.semaphore("s", 2)).acquire().release()
-    takes_turns(server, connect(server.url), old, "x")
+    takes_turns(server, unaware, older(), "x")
 
 
 @pytest.mark.quick_on("aio")
@@ -199,8 +200,10 @@ def test_an_unknown_layout_cannot_be_asked_for(monkeypatch: pytest.MonkeyPatch) 
 def test_a_client_goes_over_to_the_new_layout_when_the_first_release_is_gone(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer]
 ) -> None:
-    older().do("acquire", "another", TTL_S)
-    client = connect(server.url)
+    old, client = older(), connect(server.url)
+    old.do("acquire", "another", TTL_S)
+    old.do("release")
+    client.lock("another").acquire().release()
     layouts = []
     for _ in range(2):
         lease = client.lock("x").acquire()
@@ -223,11 +226,9 @@ def test_a_renewal_does_not_let_one_key_of_the_first_layout_outlive_the_others(
     assert server.client.pttl("holdfast:{:lock:x}:h") <= (TTL_S + 2) * 1000
 
 
-def test_traces_in_a_namespace_that_the_user_may_not_read_stop_nobody(
-    server: LiveRedis, connect: Connect, older: Callable[[], Peer]
-) -> None:
-    older().do("acquire", "x", TTL_S)
-    server.client.execute_command("ACL", "SETUSER", "shop", "on", ">secret", "~holdfast:{shop:*", "&*", "+@all")
-    lease = connect(f"redis://shop:secret@127.0.0.1:{server.port}", namespace="shop").lock("x").acquire()
-    assert lease.state == "HELD"
-    lease.release()
+def test_no_other_key_is_searched_to_choose_the_layout(server: LiveRedis, connect: Connect) -> None:
+    server.client.mset({f"cache:{number}": "" for number in range(5000)})
+    connect(server.url).lock("x").acquire()
+    assert server.client.hget("holdfast:{:lock:x}:h", "v") == b"1.1"
+    assert "cmdstat_scan" not in server.client.info("commandstats")
+    assert server.client.get(LAST_TOKEN).endswith(b" ")  # so a release that does search is not kept from it

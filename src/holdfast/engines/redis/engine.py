@@ -35,10 +35,11 @@ from .async_cluster import AsyncClusterLink
 from .async_links import AsyncRedisLink
 from .cluster import ClusterLink
 from .deployments import ClusterAddresses, ReplicaAcks, SentinelAddresses, deployment_at, deployment_of, split_acks
+from .first_release import LayoutChoice, is_exclusive
 from .keys import RedisKeys
 from .links import RedisLink
 from .listing import TurnstileListing
-from .locks import MET_OLDER, LockRequests, is_exclusive, is_older_expected, with_argument
+from .locks import LockRequests
 from .one_endpoint import adapt_keys
 from .replies import (
     ignore,
@@ -117,10 +118,9 @@ class RedisEngine:
         self._enter_arguments = lru_cache(maxsize=1 << 10)(self._pack_enter_arguments)
         self._inbox = lru_cache(maxsize=1 << 10)(_pack_inbox)
         self._listing = TurnstileListing(self._keys)
-        if expects_older is None:
-            expects_older = is_older_expected()
+        self._choice = LayoutChoice(expects_older)
         self._locks = LockRequests(
-            self._keys, self._enter_call, self._leave_call, self._look_call, now=now, expects_older=expects_older
+            self._keys, self._enter_call, self._leave_call, self._look_call, now=now, choice=self._choice
         )
 
     def blocking_link(self) -> BlockingLink:
@@ -168,9 +168,7 @@ class RedisEngine:
             if self.acks is None:
                 return request
         else:
-            body = self._enter_call(turnstile, claim, nowait)
-            if self._locks.has_met_older:
-                body = with_argument(body, MET_OLDER)
+            body = self._choice.marking(self._enter_call(turnstile, claim, nowait))
             request = Request("enter", body, partial(parse_entered, turnstile))
         return request if self.acks is None else _with_acks(request, self.acks, _has_claim)
 

@@ -49,23 +49,21 @@ take a fast path. They write only to the lock's hash, and need not even extend i
 The lock must remember its reservation even if its hash expires, in case the clock is then set back. So ``u`` is copied
 to a separate key, which ends in ``:t`` and lasts for an hour.
 
-The first version of holdfast cannot read the format described here. While clients of that version may be running,
-exclusive locks are stored in the format of `scripts`. The scripts here then reply with the constant `OTHER`, which
-tells the client to retry in that format.
+`first_release` says when a lock is stored in the layout of `scripts` instead. The scripts here then reply `OTHER`.
 """
 
 from __future__ import annotations
 
 from ..._transport.redis.script import Script
 from ...contract import LAYOUT, TOMBSTONE_S
+from .first_release import IN_OLDER_LAYOUT
 from .scripts import TOKENS
 
 LOCK_LAYOUT = f"{LAYOUT}.1"
 
-OTHER = b"L %d" % LAYOUT
-"""The reply "this lock is in the older layout". The client must repeat its request with `scripts`."""
-
-_CONSTANTS = f"local LAYOUT, OTHER, TOMBSTONE_MS = '{LOCK_LAYOUT}', '{OTHER.decode()}', {TOMBSTONE_S * 1000:.0f}"
+_CONSTANTS = (
+    f"local LAYOUT, OTHER, TOMBSTONE_MS = '{LOCK_LAYOUT}', '{IN_OLDER_LAYOUT.decode()}', {TOMBSTONE_S * 1000:.0f}"
+)
 
 _TIME = r"""
 local call = redis.call

@@ -9,11 +9,9 @@ from ...contract import LAYOUT
 from ...core import turnstile as rule
 from ...errors import other_layout
 from ...model import NEVER_S, CellReply, CellSnapshot, ClaimStatus, ClaimView, Snapshot, State, Turnstile
+from .first_release import IN_NEWER_LAYOUT
 
 T = TypeVar("T")
-
-STORED_IN_NEWER_FORMAT = f"L {LAYOUT}.1".encode()
-"""The reply "this lock is in the newer layout". The client must repeat its request with `lock_scripts`."""
 
 _STATES = {b"%d" % state: state for state in State}
 
@@ -41,7 +39,7 @@ def parse_bool(reply: Any) -> bool:
 def parse_entered(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     fields = reply.split(b" ")
     if len(fields) != 4:
-        if reply == STORED_IN_NEWER_FORMAT:
+        if reply == IN_NEWER_LAYOUT:
             raise rule.other_capacity(turnstile, 1)
         check_layout(reply)
         raise rule.other_capacity(turnstile, int(fields[1]))

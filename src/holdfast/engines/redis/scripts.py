@@ -7,8 +7,8 @@ as its capacity and its number of holders. Each holder or waiter has a record in
 * ``a``: the holders, as a sorted set ordered by the end of their lease.
 * ``w``: the waiters, as a sorted set ordered by fencing token.
 * ``e``: the waiters again, ordered by the end of their lease.
-* ``t``: the queue's last fencing token, which older versions of holdfast need. The module `lock_scripts` reserves
-tokens in advance, and may store the highest reserved token here.
+* ``t``: the last token, for the first release of holdfast (see `first_release`). `lock_scripts` may store its highest
+reserved token here.
 
 There are two kinds of key besides these five:
 
@@ -16,18 +16,9 @@ There are two kinds of key besides these five:
 * One key keeps the last fencing token of the whole namespace for a day. Tokens come from the server's clock, and this
 key keeps them increasing even if that clock is set back. A cluster has one such key per hash slot.
 
-"Old clients" are those that run the first version of holdfast. The scripts stay compatible with them in three ways.
-
-Tokens: old clients look for the last token only in ``t``, and keep that key an hour longer than the others. So while
-they are in use, new clients write ``t`` too. New clients append a space to the value. A value without a space therefore
-shows that an old client is around.
-
-Capacities: new clients may disagree on a semaphore's capacity, so each record has its own. Old clients know only the
-capacity in the summary, and are refused if theirs differs. The summary takes its capacity from the first waiter. If
-nobody waits, it takes it from the latest holder.
-
-Exclusive locks: these normally use the format described in `lock_scripts`. They use the format here
-while old clients are in use.
+Clients may disagree on a semaphore's capacity, so each record has its own. The first release knows only the capacity
+in the summary, and is refused if its own differs. The summary takes its capacity from the first waiter. If nobody
+waits, it takes it from the latest holder.
 
 Keep in mind when changing a script:
 
@@ -41,54 +32,35 @@ from __future__ import annotations
 
 from ..._transport.redis.script import Script
 from ...contract import LAYOUT, UNRENEWED_SHARE
+from .first_release import MARKS
 
 LAYOUT_LINE = f"local LAYOUT = '{LAYOUT}'"
 _CONSTANTS = f"{LAYOUT_LINE}\nlocal UNRENEWED_SHARE = {UNRENEWED_SHARE}"
 
-TOKENS = r"""
--- Return whether `value`, read from a lock's key ``t``, was written by a client of holdfast's first release. Newer
--- clients append a space.
-local function is_trace(value)
-  return type(value) == 'string' and string.sub(value, -1) ~= ' '
-end
-
--- Issue a fencing token that is higher than all earlier tokens of a lock.
---   key    the Redis key with the namespace's highest token, and an upper bound for tokens issued since then
---   last   the lock's last token, if known
+TOKENS = (
+    MARKS
+    + r"""
+-- Issue a token that is higher than all earlier tokens of a turnstile.
+--   key    the key with the namespace's highest token, an upper bound for tokens issued since then, and its mark
+--   last   the turnstile's last token, if known
 --   ahead  for how many microseconds to reserve future tokens, by raising that bound
---   older  whether the caller has evidence of old clients, meaning those of holdfast's first release
---   met    whether the calling client has seen old clients before
--- Return the token, the end of the reserved range, and whether old clients may be in use.
---
--- Old clients are assumed for an hour after a call with `older`. They are also assumed for an hour after the
--- namespace's first use, in three cases: `met` is set, a key written by one is found, or there are too many keys to
--- check.
-local function next_token(key, last, ahead, older, met)
-  local highest, bound, old_until = string.match(call('GET', key) or '', '^(%d+) ?(%d*) ?(%d*)$')
+--   older  whether to set the mark for the first release
+-- Return the token, the end of the reserved range, and whether the mark is in force.
+local function next_token(key, last, ahead, older)
+  local highest, bound, ends = string.match(call('GET', key) or '', '^(%d+) ?(%d*) ?(%d*)$')
   local clock = time[1] * 1000000 + time[2]
   highest, last = tonumber(highest) or 0, tonumber(last) or 0
-  bound, old_until = tonumber(bound) or highest, tonumber(old_until)
-  if not old_until then
-    local page = redis.pcall('SCAN', '0', 'MATCH', 'holdfast:{*:*:*}:t', 'COUNT', '1000')
-    older = older or met or page[1] ~= '0'
-    for _, name in ipairs(page[2] or {}) do
-      -- The Redis user may lack permission to read this key. Check first, if the server supports that, to avoid an
-      -- entry in the ACL log.
-      if not older and (not redis.acl_check_cmd or redis.acl_check_cmd('GET', name)) then
-        older = is_trace(redis.pcall('GET', name))
-      end
-    end
-    old_until = 0
-  end
-  if older then old_until = clock + 3600000000 end
+  bound = tonumber(bound) or highest
+  ends, older = mark(ends, clock, older)
   local token = clock
   if clock < highest then token = bound + 1 elseif clock == highest then token = clock + 1 end
   if token <= last then token = last + 1 end
   local limit = token == clock and clock + ahead or token
-  call('SET', key, string.format('%.0f %.0f %.0f', token, math.max(bound, limit), old_until), 'PX', 86400000)
-  return string.format('%.0f', token), string.format('%.0f', limit), clock < old_until
+  call('SET', key, string.format('%.0f %.0f %s', token, math.max(bound, limit), ends), 'PX', 86400000)
+  return string.format('%.0f', token), string.format('%.0f', limit), older
 end
 """
+)
 
 _COMMON = r"""
 local BATCH = 100
@@ -302,8 +274,7 @@ local function status(s, id, token, admitted, rank)
 end
 """
 
-# The optional ARGV[11] is one of the flags `locks.MET_OLDER`, `MET_OLDER_AT_LOCK` and `EXPECTS_OLDER`. With the second,
-# an empty turnstile without old clients tells the caller to use the newer layout.
+# The optional ARGV[11] comes from `first_release.LayoutChoice`.
 ENTER = Script(
     _CONSTANTS,
     _COMMON,
@@ -333,7 +304,7 @@ if nowait == '1' and not fits then
   return publish('3 0 0 -1')
 end
 local last = call('GET', s.t)
-local text, _, older = next_token(KEYS[7], last, 0, ARGV[11] == '3' or is_trace(last), ARGV[11])
+local text, _, older = next_token(KEYS[7], last, 0, ARGV[11] == '3' or is_trace(last))
 if ARGV[11] == '2' and s.admitted + s.waiting == 0 and not older then return publish('L ' .. LAYOUT .. '.1') end
 local token = tonumber(text)
 s.last, s.longest = math.max(s.last, now + ttl), math.max(s.longest, ttl)
