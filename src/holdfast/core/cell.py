@@ -92,7 +92,7 @@ async def put(
             raise Misuse(f"the value to store in a cell must be bytes, not {type(data).__name__}")
         if data is not None and len(data) > opening.max_value_bytes:
             raise Misuse(
-                f"a stored value can have at most {opening.max_value_bytes} bytes on this engine, not "
+                f"a value in a cell can have at most {opening.max_value_bytes} bytes on this engine, not "
                 f"{len(data)}; write a smaller value"
             )
     for change in changes:

@@ -17,10 +17,7 @@ def judge(access: ServerAccess) -> list[Finding]:
             missing(
                 "password",
                 "this client did not need a password",
-                (
-                    "everybody who can reach the server can take and remove every lock, and read and change all "
-                    "stored values"
-                ),
+                ("everybody who can reach the server can take and remove every lock, and read and change all cells"),
                 "give the server a password, and add it to the URL (docs/least-privilege.md)",
             )
         ]
@@ -30,7 +27,7 @@ def judge(access: ServerAccess) -> list[Finding]:
                 "tls",
                 "the connection is not encrypted",
                 (
-                    "anyone who can intercept the connection can read passwords and stored values, and can "
+                    "anyone who can intercept the connection can read passwords and cells, and can "
                     "impersonate the server"
                 ),
                 "set up TLS on the server, and turn on TLS in the connection URL (docs/connecting.md#tls)",

@@ -20,7 +20,7 @@ etcd asks for less than 10 ms. 100 ms is its heartbeat interval, so the cluster 
 FULL = 0.8
 UNSYNCED_WHY = (
     "after a power failure, an etcd member forgets writes that it has confirmed. If that happens to a "
-    "majority, held locks and stored values are lost, and new fencing tokens may be lower than old ones"
+    "majority, held locks and cells are lost, and new fencing tokens may be lower than old ones"
 )
 CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
 

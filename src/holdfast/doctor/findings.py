@@ -118,7 +118,7 @@ def majority(check: str, size: int, named: int, what: str) -> list[Finding]:
     ``what`` is a plural noun for them, such as "members".
     """
     if size == 1:
-        why = "while it is down, no lock can be acquired; if its disk is lost, so are all locks and stored values"
+        why = "while it is down, no lock can be acquired; if its disk is lost, so are all locks and cells"
         return [note(check, f"there is only one {what.removesuffix('s')}", why, f"run a cluster of three {what}")]
     found = even(check, size, what)
     if named < size:

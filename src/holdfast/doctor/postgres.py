@@ -69,10 +69,7 @@ def crash(node: NodeFacts) -> Finding:
         return unsafe(
             "fsync",
             "fsync is off",
-            (
-                "if the machine crashes, the database may be damaged, and held locks and stored values may be "
-                "lost or wrong"
-            ),
+            ("if the machine crashes, the database may be damaged, and held locks and cells may be lost or wrong"),
             "set fsync = on",
         )
     return fine("fsync", "fsync is on")

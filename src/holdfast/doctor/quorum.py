@@ -103,10 +103,10 @@ def counts(node: NodeFacts) -> Finding | None:
         return None
     return note(
         "counts",
-        "the node was restarted and does not vote on lock requests yet",
+        "the node was restarted and does not vote on claims yet",
         (
             "the node may have forgotten locks that are still held, so it does not count towards a majority "
             "until they have expired. That takes the longest TTL that any client has used, counted from the "
-            "next lock request"
+            "next attempt to acquire a lock"
         ),
     )

@@ -133,10 +133,7 @@ def persistence(node: NodeFacts) -> Finding:
                 "the server has no append-only file, only snapshots (its 'save' setting: "
                 f"'{says.get('save', 'could not be read')}')"
             ),
-            (
-                "a restart loses all changes since the last snapshot, even confirmed writes to stored values. So "
-                f"{restart}"
-            ),
+            (f"a restart loses all changes since the last snapshot, even confirmed writes to cells. So {restart}"),
             fix,
         )
     if says.get("aof_last_write_status", "ok") != "ok":
@@ -154,7 +151,7 @@ def persistence(node: NodeFacts) -> Finding:
             check,
             "the server syncs its append-only file once a second (appendfsync everysec)",
             (
-                "if the machine crashes, the last two seconds of changes to locks and stored values may be lost. "
+                "if the machine crashes, the last two seconds of changes to locks and cells may be lost. "
                 "Another client can then acquire a lock that is still held; the first holder finds out at its "
                 "next renewal"
             ),
@@ -165,7 +162,7 @@ def persistence(node: NodeFacts) -> Finding:
             check,
             f"the server does not sync its append-only file (appendfsync {says['appendfsync']})",
             (
-                "if the machine crashes, about the last 30 seconds of changes to locks and stored values are "
+                "if the machine crashes, about the last 30 seconds of changes to locks and cells are "
                 "lost. Another client can then acquire a lock that is still held"
             ),
             "set appendfsync always",

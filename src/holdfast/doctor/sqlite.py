@@ -29,10 +29,7 @@ def file_system(node: NodeFacts) -> Finding:
         return risky(
             "file system",
             f"the file is in memory ({kind})",
-            (
-                "stored values are lost when the machine restarts. Locks are not affected, since a restart ends "
-                "them anyway"
-            ),
+            ("cells are lost when the machine restarts. Locks are not affected, since a restart ends them anyway"),
             "use a path on a disk",
         )
     if not kind:
@@ -53,10 +50,7 @@ def version(node: NodeFacts) -> Finding:
     return risky(
         "version",
         f"SQLite {release} has a known bug that can damage a file with a write-ahead log",
-        (
-            "very rarely, locks or stored values are lost when two processes write or run a checkpoint at the "
-            "same moment"
-        ),
+        ("very rarely, locks or cells are lost when two processes write or run a checkpoint at the same moment"),
         "use a Python with SQLite 3.51.3 or newer (3.50.7 and 3.44.6 also have the fix)",
     )
 
@@ -79,7 +73,7 @@ def permissions(node: NodeFacts) -> Finding:
         return risky(
             "permissions",
             f"every user of this machine may write to the file (mode {node.says['mode']})",
-            "any of them can remove or forge locks, and change stored values",
+            "any of them can remove or forge locks, and change cells",
             "run chmod o-w on the file; to share it with some users, give it a group of its own",
         )
     if open_to_all and not sticky:
@@ -137,7 +131,7 @@ def durability(node: NodeFacts) -> Finding:
         "synchronous",
         "SQLite does not sync each write to the disk (holdfast sets this for speed)",
         (
-            "after a power failure, the last writes to stored values may be missing. Locks are not affected, "
+            "after a power failure, the last writes to cells may be missing. Locks are not affected, "
             "since a restart ends them anyway"
         ),
         "if that matters, use Redis with appendfsync always, or PostgreSQL",

@@ -92,7 +92,7 @@ def test_where_many_are_left_out_it_is_said_how_to_see_only_some(
     assert "in all" not in few
     monkeypatch.setattr(status_output, "MANY", 30)
     status.print_overview(view, (), 20, "")
-    assert "50 locks in all; 3 lock requests are waiting." in out(capsys)
+    assert "50 locks in all; 3 claims are waiting." in out(capsys)
 
 
 def test_reported_loads_are_shown_for_members_and_partitions(

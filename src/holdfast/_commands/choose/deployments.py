@@ -133,8 +133,8 @@ DEPLOYMENTS = (
             "power": FaultOutcome(
                 FORGETS,
                 (
-                    "a power failure also kills every holder, so all locks are free afterwards; stored "
-                    "values may have lost their last writes"
+                    "a power failure also kills every holder, so all locks are free afterwards; cells "
+                    "may have lost their last writes"
                 ),
                 "test_after_a_reboot_nobody_of_before_holds_anything_and_tokens_go_on",
             ),

@@ -201,7 +201,7 @@ def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
         found.append(
             "locks stop working if you lose your main data centre, the one with the primary or with most of "
             "the servers. Before you fail over to the other data centre, make sure that the old servers are "
-            "really down. The failover may lose locks and stored values, unless you switch to a synchronous "
+            "really down. The failover may lose locks and cells, unless you switch to a synchronous "
             "standby"
         )
     return found

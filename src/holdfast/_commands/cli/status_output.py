@@ -120,7 +120,7 @@ class StatusTables:
         if unseen.locks >= MANY:
             waiting = unseen.waiting + sum(len(one.waiting) for one in locks)
             yield Text(
-                f"{unseen.locks + len(locks):,} locks in all; {waiting:,} lock requests are waiting. To show "
+                f"{unseen.locks + len(locks):,} locks in all; {waiting:,} claims are waiting. To show "
                 "only some locks, give the start of their names: holdfast status lock:NAME"
             )
         waited_for, _ = self._bounded([one for one in busiest_first if one.waiting])

@@ -75,7 +75,7 @@ class Cells:
             done = operate(head, entries := _merged(loaded[in_parts], recent))
             if may_be_done and not done.reply.accepted:
                 raise OutcomeUnknown(
-                    f"it is unknown whether the write to the stored value {name} took effect: no confirmation "
+                    f"it is unknown whether the write to the cell {name} took effect: no confirmation "
                     "arrived, and later writes by other clients make it impossible to check"
                 )
             if done.head is None or done.head is head:

@@ -170,7 +170,7 @@ def _value(response: RangeResponse) -> bytes | None:
 
 def _changed_too_often(cell: str) -> Exception:
     return OutcomeUnknown(
-        f"gave up updating the stored value {cell!r} after {TRIES} attempts, because other clients kept "
+        f"gave up updating the cell {cell!r} after {TRIES} attempts, because other clients kept "
         "changing it: check its current content, then try again"
     )
 

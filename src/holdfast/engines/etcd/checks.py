@@ -151,7 +151,7 @@ class ClaimChecks:
                 responses = iter(checked(reply).responses)
                 known = [self._report(check, [next(responses) for _ in check.operations], reply) for check in checks]
             except HoldfastError as error:
-                log.debug("could not read the status of this client's lock requests from etcd, will retry: %s", error)
+                log.debug("could not read the status of this client's claims from etcd, will retry: %s", error)
                 await asyncio.sleep(pause_s * chance.uniform(0.5, 1))
                 pause_s = min(1.0, pause_s * 2)
                 continue

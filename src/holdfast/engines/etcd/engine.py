@@ -53,7 +53,7 @@ class EtcdEngine:
             groups=True,
             survives_restart=True,
             token_survives_failover=True,
-            token_source="the etcd revision at which the lock request's key was created",
+            token_source="the etcd revision at which the claim's key was created",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
             # Only the claim's own client can renew its etcd lease.

@@ -68,7 +68,7 @@ def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, t
 
 
 _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
-    ("requested lease not found", EtcdLeaseExpired, "{where}: the etcd lease of a lock request has expired"),
+    ("requested lease not found", EtcdLeaseExpired, "{where}: the etcd lease of a claim has expired"),
     ("no leader", MemberRefused, "{where} has no leader: a majority of the members is down or cut off"),
     ("not capable", MemberRefused, "{where} is still starting"),
     (

@@ -64,7 +64,7 @@ class EnterCall(LockCall):
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
         if reply in (IN_NEWER_LAYOUT, IN_OLDER_LAYOUT):
             raise Unavailable(
-                f"the lock request failed, because the storage format of {self.turnstile.address} in Redis "
+                f"the request failed, because the storage format of {self.turnstile.address} in Redis "
                 "changed during the request; this can happen when different versions of holdfast share a "
                 "lock; try again"
             )

@@ -194,8 +194,7 @@ def _pack(head: CellHead) -> bytes:
 
 def _changed_too_often(cell: str) -> Unavailable:
     return Unavailable(
-        f"other clients changed the stored value {cell!r} during each of {TRIES} attempts to read or write it: "
-        "try again"
+        f"other clients changed the cell {cell!r} during each of {TRIES} attempts to read or write it: try again"
     )
 
 

@@ -52,7 +52,7 @@ class ZooKeeperEngine:
             groups=True,
             survives_restart=True,
             token_survives_failover=True,
-            token_source="fencing tokens are the id of the transaction that created the lock request's znode (czxid)",
+            token_source="fencing tokens are the id of the transaction that created the claim's znode (czxid)",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
             ttl_s=self.target.ttl_s,

@@ -54,7 +54,7 @@ def check(events: Iterable[Event]) -> Verdict:
                     verdict.add(
                         "orphan",
                         (
-                            f"a lock request with token {token} is left in the queue of {text(key)} at the end of "
+                            f"a claim with token {token} is left in the queue of {text(key)} at the end of "
                             f"the test: {whose}"
                         ),
                         *past,

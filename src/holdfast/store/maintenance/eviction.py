@@ -29,7 +29,7 @@ def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
         return ""
     if strict:
         return (
-            f"deletes stored values when its memory is full (maxmemory-policy {policy}), so acknowledged "
+            f"deletes values when its memory is full (maxmemory-policy {policy}), so acknowledged "
             f"writes can be lost; set maxmemory-policy {NO_EVICTION}"
         )
     return (
