@@ -75,7 +75,7 @@ class Plan:
     """The number of different locks in the run. A client picks one at random each time it needs a lock."""
     tasks: int
     """The number of concurrent tasks that do the work on each machine. With several, one client has
-    several lock requests at once.
+    several claims at once.
     """
     tame: bool
     rates: tuple[float, ...]

@@ -1,14 +1,13 @@
-"""Stores the assignment of partitions in small pieces, so that a process can read just its own partitions. No I/O.
+"""Stores the assignment in small pieces, so that a member can read just its own partitions. No I/O.
 
-The server has one record that says which process owns each partition. If every process read all of it after every
-change, the cost would grow with the square of the number of processes. So the record also has small key-value entries.
-Each entry lists the partitions of a few processes.
+One cell has the assignment. If every member read all of it after every change, the cost would grow with the square of
+their number. So the cell also has entries, each with the partitions of a few members.
 
-Older releases of holdfast update the record but not these entries, so the entries can be outdated. Readers detect that
-from the record's version number, which rises by one whenever the record is written or opened for writing.
+Older releases update the value but not these entries, so the entries can be outdated. Readers detect that from the
+cell's version, which rises by one whenever it is written or opened.
 
 A writer saves the version that its write produces, say 8, in the entry `HEAD`. Version 9 only means that the next
-writer has opened the record. A reader that finds a version above 9 does not trust the entries.
+writer has opened the cell. A reader that finds a version above 9 does not trust the entries.
 """
 
 from __future__ import annotations
@@ -30,9 +29,7 @@ bucket that lists its partitions.
 
 
 class StoredShare(NamedTuple):
-    """One process's share of a workload that several processes divide into numbered
-    partitions, as read from the server.
-    """
+    """One member's part of the assignment."""
 
     epoch: int
     # The number of processes that share the workload.
@@ -68,10 +65,9 @@ def keys_of(member_id: str) -> list[str]:
 
 
 def share_in(snapshot: CellSnapshot, member_id: str) -> StoredShare | None:
-    """Return the share of a workload that is assigned to the worker process ``member_id``.
+    """Return a member's share, from a ``snapshot`` of the entries ``keys_of(member_id)``.
 
-    ``snapshot`` is the result of reading the keys ``keys_of(member_id)`` from the server. Return None if that data is
-    missing or outdated. The caller must then read the full table of all workers' shares.
+    Return None if they are missing or outdated. The caller must then read the whole assignment.
     """
     about, part = (snapshot.entries.get(key) for key in keys_of(member_id))
     if about is None or part is None:

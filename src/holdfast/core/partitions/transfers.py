@@ -25,7 +25,7 @@ The first check comes ``FIRST_S`` seconds after the reassignment. The checks sto
 """
 
 CHECK_BATCH = 32
-"""How many reassigned partitions to look up on the server at once, to see whether their new owners have acquired them.
+"""How many reassigned partitions to look up at once, to see whether their new owners have acquired them.
 
 The next batch is looked up only after every partition in the current batch has been acquired.
 """
@@ -64,9 +64,7 @@ class TransferTracker:
         self._moving.discard(partition)
 
     async def check(self) -> None:
-        """Check whether all worker processes have taken over the work that was reassigned to them. If so, save the
-        finish time on the server.
-        """
+        """Check whether all members have taken over their new partitions. If so, save the time of that."""
         assert self._made is not None
         now, (opening, assignment) = self._session.runtime.now(), self._made
         following_s = now - self._since

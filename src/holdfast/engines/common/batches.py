@@ -11,17 +11,11 @@ from ...model import Claim, Turnstile
 T = TypeVar("T")
 
 CLAIMS_AT_ONCE = 1000
-"""The maximum number of leases on one lock that are renewed together. Handling a larger reply would
-block an event loop too long.
-"""
+"""The most claims of one turnstile that are renewed together. A larger reply would block an event loop too long."""
 
 
 def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterator[list[tuple[Turnstile, Claim]]]:
-    """Split lease renewals into batches, and keep the leases of each lock together.
-
-    ``items`` has one (lock, lease) pair for each renewal. ``most`` is the maximum number of locks in a batch. Some
-    engines read a lock's queue whenever they renew a lease, and so one read serves many leases.
-    """
+    """Split renewals into batches of at most ``most`` turnstiles. Some engines read a queue for each, once for all."""
     queues: dict[Hashable, list[tuple[Turnstile, Claim]]] = {}
     for turnstile, claim in items:
         queues.setdefault(claim.id if turnstile.announces else turnstile, []).append((turnstile, claim))

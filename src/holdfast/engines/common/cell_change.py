@@ -41,11 +41,10 @@ class CellHead(NamedTuple):
 
 
 class CellPut(NamedTuple):
-    """The engine's decision on a client's request to write a value: what to reply, and what to store."""
+    """The decision on a put: what to reply, and what to store."""
 
     reply: CellReply
-    # The data to save for an accepted write: the value, its new version and the writer's fencing token. If the write
-    # was refused or was a duplicate, `head` is None.
+    # None if the put was refused, or was a duplicate.
     head: CellHead | None = None
     # The entries to update. A key mapped to None is deleted.
     entries: Mapping[str, bytes | None] = {}
@@ -117,11 +116,6 @@ def _accepted_put(fence: Fence, version: int, applied: Sequence[bool]) -> CellRe
 
 
 def read(head: CellHead, entries: Mapping[str, bytes], keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Build the reply to a read of a stored record. A record has one main value, in ``head``, and a
-    dictionary of ``entries``.
-
-    The reply includes the main value only if ``with_value`` is true. It includes the entries named in ``keys``, or all
-    of them if ``keys`` is None.
-    """
+    """Return the reply to a read: the entries ``keys`` (None for all), and the value if ``with_value``."""
     wanted = dict(entries) if keys is None else {key: entries[key] for key in keys if key in entries}
     return CellSnapshot(head.value if with_value else None, head.version, head.fence.token, head.fence.claim, wanted)

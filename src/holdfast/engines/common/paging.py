@@ -7,11 +7,7 @@ from collections.abc import Sequence
 
 
 def names_after(names: Sequence[str], start: str, most: int) -> tuple[Sequence[str], str]:
-    """Return one page of the sorted list ``names``, and the ``start`` for the next page.
-
-    ``start`` is the last name of the previous page. ``most`` is the page size. The returned ``start`` is '' if there
-    are no more pages.
-    """
+    """Return up to ``most`` of the sorted ``names`` after ``start``, and the next ``start``, or '' at the end."""
     first = bisect.bisect_right(names, start)
     page = names[first : first + most]
     return page, page[-1] if first + most < len(names) else ""

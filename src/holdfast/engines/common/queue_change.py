@@ -38,9 +38,7 @@ NEW_RENEWAL = Renewal()
 
 
 class QueueEntry(NamedTuple):
-    """One client's entry in the queue of a lock."""
-
-    # `wanted` is set once the holder has been told that others wait.
+    """A claim in a queue. ``wanted`` is set once its holder has been told that others wait."""
 
     claim: Claim
     capacity: int
@@ -54,9 +52,7 @@ class QueueEntry(NamedTuple):
 
 
 class Tombstone(NamedTuple):
-    """A note that a claim has left, so that a delayed request cannot add it again."""
-
-    # `existed` says whether the client was in the queue when it left.
+    """A note that a claim has left, and whether it ``existed`` then."""
 
     until: float
     existed: bool
@@ -64,7 +60,7 @@ class Tombstone(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClaimQueue:
-    """The clients that have a lock or wait for it, in order of arrival."""
+    """The claims of a turnstile, in order of arrival."""
 
     turnstile: Turnstile
     claims: Mapping[str, QueueEntry]
@@ -104,7 +100,7 @@ class QueueChange:
 
     @property
     def after(self) -> ClaimQueue | None:
-        """The lock's queue after this update, or None if the queue is now empty."""
+        """The queue after this update, or None if it is empty."""
         return ClaimQueue(self.turnstile, self.claims) if self.claims else None
 
     def enter(self, claim: Claim, nowait: bool) -> ClaimStatus:
@@ -150,7 +146,7 @@ class QueueChange:
         return existed
 
     def renew(self, claim: Claim) -> ClaimStatus:
-        """Extend a client's lease to its full length."""
+        """Extend a claim to its full TTL."""
         entry = self.claims.get(claim.id)
         if entry is None:
             return ClaimStatus(State.GONE)
@@ -164,7 +160,7 @@ class QueueChange:
         return self.status(claim.id)
 
     def look(self) -> Snapshot:
-        """Return the clients that have the lock or wait for it."""
+        """Return the claims."""
         asked = self._asked
         if not self.claims:
             return Snapshot(asked.kind, asked.name, 0)
@@ -185,7 +181,7 @@ class QueueChange:
         return Snapshot(asked.kind, asked.name, self.turnstile.capacity, views)
 
     def count(self) -> Listed:
-        """Return how many clients have the lock, and how many wait for it."""
+        """Return how many claims are admitted, and how many wait."""
         admitted = sum(entry.admitted for entry in self.claims.values())
         return Listed(self.turnstile, admitted, len(self.claims) - admitted)
 
@@ -222,7 +218,6 @@ class QueueChange:
             self.signals.append((None, Signal(model.CHANGED, self.turnstile.address)))
 
     def status(self, claim_id: str) -> ClaimStatus:
-        """Return the status of a claim."""
         entry = self.claims[claim_id]
         if entry.admitted:
             wanted = entry.wanted or not all(other.admitted for other in self.claims.values())

@@ -75,13 +75,8 @@ class CellWorkload(Workload):
             self._put(opened, done["id"])
 
     def _open_late(self, former: ClaimState) -> None:
-        """Test how the server treats a stale lock holder. Pretend to still hold the expired or released lease
-        ``former``, and ask to write the value that the lock protects.
-
-        The result goes into the test's event log.
-        """
-        # The aim is to test how the server treats an expired lease. The public API would never send one, so
-        # build the request by hand.
+        """Open the cell under the lease ``former``, which has ended, and record the engine's answer."""
+        # The public API would never send such a request.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)

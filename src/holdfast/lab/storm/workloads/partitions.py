@@ -18,8 +18,8 @@ FENCED = "cell partition"
 
 
 class Shares(Workload):
-    """A fault-injection test in which processes divide a fixed set of partitions (shards) among themselves. Each owner
-    keeps saving a counter for its partitions.
+    """A fault-injection test in which processes divide a fixed set of partitions among themselves. Each owner keeps
+    saving a counter for its partitions.
 
     A partition must never have two owners at once, and no acknowledged save may be lost.
     """
@@ -37,11 +37,7 @@ class Shares(Workload):
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
 
     def turn(self) -> None:
-        """Run this process's part in a fault-injection test of sharding, until the test ends.
-
-        Join a group of processes that divide the partitions (shards) among themselves. Each partition has a counter.
-        Keep incrementing the counters of this process's partitions.
-        """
+        """Join the partitions, and keep incrementing the counters of this member's, until the storm ends."""
         revoked = self._on_revoked
         with self.partitions.join(on_revoked=revoked, name=self.member.who) as share, self.recorder.member_of(MEMBERS):
             while not self.member.finishing.is_set():
@@ -55,9 +51,7 @@ class Shares(Workload):
                         done["value"] = value
 
     def _on_revoked(self, number: int) -> None:
-        """Write to a fault-injection test's event log that this process is about to release the partition (shard)
-        ``number``. This callback runs when the partition is revoked.
-        """
+        """Record that this member is about to release the partition ``number``."""
         # Log first, and give up the partition afterwards. In the opposite order, the log could show this process as the
         # owner while another one has already taken over.
         self.recorder.releasing_key(f"partition:{NAME}/{number}")
