@@ -34,6 +34,7 @@ from .workloads.leader_records import LeaderRecords
 from .workloads.lock_uses import LockUses, ReadersAgain
 from .workloads.locks import Crowd, Lock, LongHolds, ReadWrite, Semaphore
 from .workloads.migrations import Migration
+from .workloads.once import Once, OncePer, QueuedOnce
 from .workloads.partitions import Partitions
 from .workloads.rate_limits import RateLimit
 from .workloads.sticky_locks import Sticky
@@ -58,6 +59,9 @@ RECIPES: tuple[type[Workload], ...] = (
     LongHolds,
     Crowd,
     RateLimit,
+    OncePer,
+    Once,
+    QueuedOnce,
     Detaching,
     Election,
     Cells,

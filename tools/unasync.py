@@ -43,6 +43,7 @@ FILES = {
             "group",
             "lease",
             "lock",
+            "once",
             "partitions",
             "rate_limit",
             "watch",

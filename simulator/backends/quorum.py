@@ -55,7 +55,7 @@ class Quorum(Backend):
         "engines.quorum.protocol.SPLIT_S": (0.01, 0.1),
         "engines.quorum.readmission.READMIT_S": (0.02,),
         "engines.quorum.signals.MOST_COUNTED": (0, 1),
-        "engines.redis.nodes.connections.SILENT_S": (0.5,),
+        "_transport.redis.nodes.connections.SILENT_S": (0.5,),
         "lua.TURN_MS": (1, 100),
     }
 

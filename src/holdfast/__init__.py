@@ -30,7 +30,9 @@ _NAMES = {
     "core.partitions.callbacks": "PartitionEvent",
     "core.partitions.membership": "Participant",
     "core.partitions.worker": "Preference Worker",
-    "errors": "AcquireTimeout HoldfastError LeaseLost Misuse OutcomeUnknown StaleToken Unavailable Unsupported",
+    "errors": """
+        AcquireTimeout HoldfastError LeaseLost Misuse NoResult OutcomeUnknown StaleToken Unavailable Unsupported
+    """,
     "model": "CellSnapshot Change Claim Turnstile",
     "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Placement Rendezvous",
     "placement.plan": "KeyStep Plan RangeStep Step",
@@ -43,7 +45,7 @@ _NAMES = {
     "store.maintenance.status": "NodeStatus StoreStatus",
     "sync": """
         Both Cell Client Election Group Health Leadership Lease Lock MemberLease OpenCell PartitionLease Partitions
-        RateLimit RWLock Share StickyLease connect whoami
+        Once OncePer RateLimit RWLock Share StickyLease connect whoami
     """,
 }
 """The public names, by their modules. Type checkers read them from the imports below."""
@@ -81,6 +83,7 @@ if TYPE_CHECKING:
     from .errors import HoldfastError as HoldfastError
     from .errors import LeaseLost as LeaseLost
     from .errors import Misuse as Misuse
+    from .errors import NoResult as NoResult
     from .errors import OutcomeUnknown as OutcomeUnknown
     from .errors import StaleToken as StaleToken
     from .errors import Unavailable as Unavailable
@@ -125,6 +128,8 @@ if TYPE_CHECKING:
     from .sync import Lease as Lease
     from .sync import Lock as Lock
     from .sync import MemberLease as MemberLease
+    from .sync import Once as Once
+    from .sync import OncePer as OncePer
     from .sync import OpenCell as OpenCell
     from .sync import PartitionLease as PartitionLease
     from .sync import Partitions as Partitions

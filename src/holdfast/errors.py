@@ -44,6 +44,10 @@ class OutcomeUnknown(HoldfastError, ConnectionError):
     """
 
 
+class NoResult(HoldfastError):
+    """A key of `Client.once` has had its run, but there is no result: it failed, or the result could not be stored."""
+
+
 class Unsupported(HoldfastError):
     """The engine does not support a feature. This is raised early if possible, for example when a lock is created."""
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from holdfast.core import election, hand_over, held_leases, lease_holder
+from holdfast.core import election, hand_over, held_leases, lease_holder, once
 from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both
 from holdfast.core.locks.kept_lease import KeptLease
@@ -45,6 +45,18 @@ class Bug(NamedTuple):
 
 
 BUGS = {
+    "a tick runs on both sides of a boundary": Bug(
+        "once-per", "once: twice", once.Periods, "due", "< self.slack_s", "< 0"
+    ),
+    "a tick just before a boundary is dropped": Bug(
+        "once-per", "once: dropped", once.Periods, "due", "if is_next and", "if False and"
+    ),
+    "a duplicate that has waited does not look again": Bug(
+        "once", "once: twice", once.KeyRun, "begin", "if await self.is_done()", "if False"
+    ),
+    "a task removes the mark of the next": Bug(
+        "queued-once", "once: twice", once, "remove_mark", " or claim_id not in (None, found.id)", ""
+    ),
     "a request reaches later leaders": Bug(
         "hand-over", "hand-over: stale", hand_over, "_wait_for_request", "== claim_state.claim.id", ""
     ),

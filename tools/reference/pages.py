@@ -29,6 +29,7 @@ SECTIONS = {
             ": Lock* RWLock* Lease* StickyLease* LockOptions* RateLimit*",
             ": Strategy* Queue Adaptive Backoff Poll Spin Both DistributedLock",
         ],
+        "Once": [": Once* OncePer* NoResult"],
         "Cells and fencing": [
             ": Cell* OpenCell*",
             ": Change",
@@ -47,7 +48,7 @@ SECTIONS = {
         "Errors": [": HoldfastError AcquireTimeout LeaseLost StaleToken Unavailable OutcomeUnknown Unsupported Misuse"],
         "asyncio and trio": [
             "aio: connect Client Lock RWLock Lease StickyLease Both Cell OpenCell Election Leadership",
-            "aio: Group MemberLease Health Partitions Share PartitionLease RateLimit",
+            "aio: Group MemberLease Health Partitions Share PartitionLease RateLimit Once OncePer",
         ],
     },
     "placement.md": {
@@ -76,7 +77,7 @@ SECTIONS = {
         "Frameworks": [
             "integrations.django: lock_until_commit",
             "integrations.django.cache: ShardedCache*",
-            "integrations.celery: locked current_lease",
+            "integrations.celery: locked current_lease queued_once",
             "integrations.celery_beat: LeaderScheduler*",
             "integrations.apscheduler: LeaderOnly",
             "integrations.starlette: lifespan client exception_handlers",

@@ -38,7 +38,7 @@ class Runtime(Protocol):
         ...
 
     def wall(self) -> float:
-        """Return the seconds since 1970. Only for display, because this clock may be wrong."""
+        """Return the seconds since 1970. No lease depends on this clock, because it may be wrong."""
         ...
 
     def random(self) -> float:

@@ -11,6 +11,7 @@ from .election import Election, Leadership
 from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lock import Lock, RWLock
+from .once import Once, OncePer
 from .partitions import PartitionLease, Partitions, Share
 from .rate_limit import RateLimit
 
@@ -25,6 +26,8 @@ __all__ = [
     "Lease",
     "Lock",
     "MemberLease",
+    "Once",
+    "OncePer",
     "OpenCell",
     "PartitionLease",
     "Partitions",

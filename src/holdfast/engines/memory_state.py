@@ -70,6 +70,7 @@ class MemoryState:
         # The interrupted one notices that the count has changed, and starts over.
         self.calls = 0
         self.queues: dict[str, ClaimQueue] = {}
+        self._sweep_at = 64
         self.last_token = 0
         # The tombstones are in order of expiry.
         self.tombstones: OrderedDict[tuple[str, str], Tombstone] = OrderedDict()
@@ -130,6 +131,8 @@ class MemoryState:
         return self._change(turnstile, lambda change: change.leave(claim_id, tombstone, self.tombstone_s), claim_id)
 
     def _renew(self, turnstile: Turnstile, claim: Claim) -> ClaimStatus:
+        if not claim.inbox and len(self.queues) > self._sweep_at:  # detached claims' names may never be used again
+            self._sweep_at = 2 * len(self._list("")) + 64
         return self._change(turnstile, lambda change: change.renew(claim))
 
     def _look(self, turnstile: Turnstile) -> Snapshot:

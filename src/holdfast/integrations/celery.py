@@ -1,9 +1,11 @@
-"""A decorator that makes a Celery task hold a distributed lock, so that the task never runs on two workers at once."""
+"""Celery tasks that never run on two workers at once, or are not queued twice."""
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
+import uuid
 from collections.abc import Callable
 from contextvars import ContextVar
 from importlib import import_module
@@ -15,8 +17,9 @@ from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
 from ..core.locks.names import call_namer
 from ..core.locks.options import LockOptions
-from ..errors import AcquireTimeout, Misuse, OutcomeUnknown, Unavailable
-from ..model import Turnstile
+from ..core.once import check_marks, remove_mark, set_mark
+from ..errors import AcquireTimeout, HoldfastError, Misuse, OutcomeUnknown, Unavailable
+from ..model import Turnstile, check_name
 from ..sync import Client, Lease
 
 # Celery has no type annotations
@@ -59,8 +62,8 @@ def locked(
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorate the function of a Celery task, so that each run holds the lock ``name``. Put it below ``@app.task``.
 
-    ``{argument}`` in the name is replaced by the value of that argument. ``ttl_s`` is the length of the lease, as in
-    `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
+    ``{argument}`` in the name is replaced by the value of that argument. A task whose lease was lost fails
+    with `LeaseLost`.
 
     ``on_busy`` says what a task does if the lock is taken:
 
@@ -135,11 +138,7 @@ def locked(
 
 
 def _run_later(task: Any, reason: Exception) -> None:
-    """Requeue the running Celery task at the broker with a delay, and end this run by raising Celery's ``Retry``.
-
-    Unlike `Task.retry`, this does not use up one of the task's own retries. If the broker does not accept the
-    task, return without raising.
-    """
+    """Requeue the running task without using up a retry, and raise ``Retry``. Return if the broker refuses it."""
     delay_s = task.default_retry_delay
     again = task.signature_from_request(countdown=delay_s)
     try:
@@ -161,7 +160,7 @@ def _is_plain(function: object) -> bool:
 
 
 def current_lease() -> Lease:
-    """Return the lease of the running Celery task's lock, for example to read its fencing token.
+    """Return the lease of the running Celery task's lock.
 
     Raises `Misuse` if the task is not decorated with `locked`.
     """
@@ -191,12 +190,60 @@ def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 
+_HEADER = "holdfast_queued"
+_AWAITED = ("link", "link_error", "chain", "chord", "group_id", "reply_to")
+"""The options of a retry or of a part of a workflow. Something waits for that very message, so it is always sent."""
+
+
+def queued_once(client: Client, name: str, *, keep_s: float = 3600.0, base: Any = _celery.Task) -> Any:
+    """Return a class for ``@app.task(base=…)``, whose task is not queued again while it waits for a worker.
+
+    ``{argument}`` in ``name`` is that argument's value. For a duplicate, ``delay`` and ``apply_async`` return the
+    ``AsyncResult`` of the waiting task. It stops counting when it starts or is revoked, or after ``keep_s`` seconds.
+    """
+    check_marks(client.capabilities, keep_s)
+    check_name(name)
+
+    def apply_async(self: Any, args: Any = None, kwargs: Any = None, task_id: Any = None, **options: Any) -> Any:
+        session, task_id = client.session, str(task_id or uuid.uuid4())
+        namer = call_namer(name, self.run)
+        called = f"once-queued:{name if namer is None else namer(*args or (), **kwargs or {})}"
+        send = functools.partial(base.apply_async, self, args, kwargs, task_id)
+        is_awaited = any(map(options.get, _AWAITED))
+        try:
+            mark = drive(set_mark(session, called, keep_s, task_id.encode()))
+        except Unavailable:
+            if not is_awaited:
+                raise
+            return send(**options)
+        if not isinstance(mark, str):
+            return send(**options) if is_awaited else self.AsyncResult(mark.payload.decode())
+        options["headers"] = {**(options.get("headers") or {}), _HEADER: [called, mark]}
+        try:
+            return send(**options)
+        except BaseException:
+            with contextlib.suppress(HoldfastError):
+                drive(remove_mark(session, called, mark))
+            raise
+
+    return type("QueuedOnce", (base,), {"apply_async": apply_async, "_holdfast": client})
+
+
+def _unmark(sender: Any, request: Any = None, **_: object) -> None:
+    """Let a task be queued again. The call after the run makes up for one before it that failed."""
+    if client := getattr(sender, "_holdfast", None):
+        request = request or sender.request
+        if mark := (request.headers or {}).get(_HEADER):
+            drive(remove_mark(client.session, *mark))
+
+
+for _signal in (_signals.task_prerun, _signals.task_postrun, _signals.task_revoked):
+    _signal.connect(_unmark, weak=False)
+
+
 @_signals.worker_process_shutdown.connect(weak=False)  # type: ignore[untyped-decorator]
 def _release_all(**_: object) -> None:
-    """Release all locks of a Celery worker process when it ends.
-
-    The atexit handlers, which do this elsewhere, do not run in Celery's prefork workers.
-    """
+    """Release all locks when a worker process ends. Prefork workers do not run atexit handlers."""
     exits.clean_up()
 
 

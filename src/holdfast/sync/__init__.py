@@ -10,6 +10,7 @@ from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lifetime import whoami
 from .lock import Lock, RWLock
+from .once import Once, OncePer
 from .partitions import PartitionLease, Partitions, Share
 from .rate_limit import RateLimit
 
@@ -24,6 +25,8 @@ __all__ = [
     "Lease",
     "Lock",
     "MemberLease",
+    "Once",
+    "OncePer",
     "OpenCell",
     "PartitionLease",
     "Partitions",

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
@@ -20,6 +21,7 @@ from ..core.locks import detaching
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
 from ..core.locks.options import CommonLockOptions, LockOptions, deadline
+from ..core.once import KeyRun, PeriodRun, check_marks, periods
 from ..core.partitions import membership
 from ..engines import resolve, target_or_default
 from ..hooks import Hook
@@ -29,6 +31,7 @@ from .group import Group
 from .lease import Lease
 from .lifetime import ClientBase
 from .lock import Lock, RWLock
+from .once import Once, OncePer
 from .partitions import Partitions
 from .rate_limit import RateLimit
 
@@ -102,6 +105,48 @@ class Client(ClientBase):
         that use the same ``name`` share this limit.
         """
         return RateLimit(self, rate_limit.rules(self.capabilities, name, calls, per_s))
+
+    def once(
+        self,
+        key: str,
+        keep_s: float = 86_400.0,
+        *,
+        at_most_once: bool = False,
+        timeout_s: float | None = None,
+        ttl_s: float | None = None,
+    ) -> Once:
+        """Return a guard that runs a function once for ``key``. Duplicates get its result for ``keep_s`` seconds.
+
+        The run holds the lock ``key``, for which a duplicate waits. If the run fails or its process dies, the duplicate
+        runs, unless ``at_most_once`` is set.
+        """
+        engine = self.capabilities
+        check_marks(engine, keep_s)
+        spec = lock_options.mutex(engine, key, {"timeout_s": timeout_s, "ttl_s": lock_options.ttl_of(engine, ttl_s)})
+        return Once(self, spec, partial(KeyRun, keep_s=keep_s, at_most_once=at_most_once))
+
+    def once_per(
+        self,
+        name: str,
+        period_s: float,
+        *,
+        tz: str | tzinfo | None = None,
+        slack_s: float | None = None,
+        at_most_once: bool = False,
+        timeout_s: float | None = None,
+        ttl_s: float | None = None,
+    ) -> OncePer:
+        """Return a guard that runs a function once in each period of the time zone ``tz``, by default the machine's.
+
+        The run holds the lock ``name``, for which a duplicate waits, by default for one period. If the run fails or its
+        process dies, the duplicate runs, unless ``at_most_once`` is set. Calls within ``slack_s`` are duplicates even
+        across a boundary: by default 30 seconds, or a quarter of the period.
+        """
+        engine = self.capabilities
+        rules = periods(engine, name, period_s, slack_s, tz, at_most_once)
+        options = {"timeout_s": period_s if timeout_s is None else timeout_s, "on_busy": "skip"}
+        spec = lock_options.mutex(engine, name, {**options, "ttl_s": lock_options.ttl_of(engine, ttl_s)})
+        return OncePer(self, spec, partial(PeriodRun, rules=rules))
 
     def cell(self, name: str) -> Cell:
         """Return the cell called ``name``. A cell is a value on the engine that only the current holder of a lock can

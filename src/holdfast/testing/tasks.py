@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from .. import aio
 from .._runtime.asyncio_tasks import AsyncioRuntime, TaskMailbox
-from .._util.clock import monotonic
+from .._util.clock import monotonic, wall
 from ..contract import Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
@@ -155,6 +155,9 @@ class FakeTasks(AsyncioRuntime):
         self._clock = clock
 
     random = staticmethod(lambda: 0.5)
+
+    def wall(self) -> float:  # type: ignore[override]
+        return wall() + self.now() - START_S
 
     def mailbox(self) -> FakeTaskMailbox:
         return FakeTaskMailbox(self._loop, self._thread_id)

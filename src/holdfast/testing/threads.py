@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from .. import model, sync
 from .._runtime.threads import ThreadRuntime, drive
-from .._util.clock import monotonic
+from .._util.clock import monotonic, wall
 from ..contract import Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
@@ -246,6 +246,9 @@ class FakeThreads(ThreadRuntime):
         self._clock = clock
 
     random = staticmethod(lambda: 0.5)
+
+    def wall(self) -> float:  # type: ignore[override]
+        return wall() + self.now() - START_S
 
     def mailbox(self) -> FakeThreadMailbox:  # type: ignore[override]
         return FakeThreadMailbox(self._clock.changed)

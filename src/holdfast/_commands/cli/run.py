@@ -6,6 +6,7 @@ import sys
 
 import click
 
+from ...core.once import periods
 from ...errors import AcquireTimeout, Misuse
 from ...sync import Client
 from ..processes.run import run
@@ -21,6 +22,7 @@ Run CMD while holding the lock NAME. However many machines start this, CMD runs 
 \b
   holdfast run nightly -- ./backup.sh
   holdfast run nightly --timeout 0 -- ./backup.sh            # give up at once if another process has the lock
+  holdfast run nightly --once-per 1d -- ./backup.sh          # skip it if it has succeeded today
   holdfast run reports -n 3 -- ./report.sh                   # on up to three machines at a time
   holdfast run deploy --ttl 60 -- sh -c 'deploy --fence $HOLDFAST_TOKEN'
 
@@ -76,7 +78,21 @@ class RunVerb(Verb):
     "--timeout",
     type=DURATION,
     metavar="TIME",
-    help="Give up if the lock is not free after TIME.  [default: no limit]",
+    help="Give up if the lock is not free after TIME.  [default: no limit, or the period of --once-per]",
+)
+@click.option(
+    "--once-per",
+    type=DURATION,
+    metavar="TIME",
+    help="Run CMD once in each period, such as each day (1d). If it has succeeded in this one, exit with 0.",
+)
+@click.option("--at-most-once", is_flag=True, help="With --once-per: do not repeat a run that failed or was killed.")
+@click.option("--tz", metavar="ZONE", help="With --once-per: the time zone of the periods.  [default: the machine's]")
+@click.option(
+    "--slack",
+    type=DURATION,
+    metavar="TIME",
+    help="With --once-per: starts this close count as one.  [default: 30s, or a quarter of a short period]",
 )
 @grace_option
 @click.option(
@@ -90,16 +106,13 @@ class RunVerb(Verb):
     "-s",
     "--shared",
     is_flag=True,
-    help="Take the lock in shared mode: any number of processes that use --shared can hold it at the same time.",
+    help="Hold the lock together with any number of processes that use --shared.",
 )
 @click.option(
     "-x",
     "--exclusive",
     is_flag=True,
-    help=(
-        "Hold the lock exclusively. No other process can hold it at the same time, not even one that asks "
-        "for shared access.  [default]"
-    ),
+    help=("Hold the lock alone, also against --shared.  [default]"),
 )
 @click.option(
     "-q",
@@ -123,6 +136,10 @@ def command(
     cmd: tuple[str, ...],
     ttl: float | None,
     timeout: float | None,
+    once_per: float | None,
+    at_most_once: bool,
+    tz: str | None,
+    slack: float | None,
     grace: float,
     holders: int | None,
     shared: bool,
@@ -134,6 +151,11 @@ def command(
         raise Misuse(
             "--shared, --exclusive and -n each set how many processes may hold the lock: give only one of them"
         )
+    if once_per is None and (at_most_once or tz is not None or slack is not None):
+        raise Misuse("--at-most-once, --tz and --slack need --once-per")
+    if once_per is not None and (shared or (holders or 1) > 1):
+        raise Misuse("--once-per needs the lock alone: leave out --shared and -n")
+    rules = None if once_per is None else periods(client.capabilities, name, once_per, slack, tz, at_most_once)
 
     def tell(line: str) -> None:
         if not quiet:
@@ -147,8 +169,9 @@ def command(
             tell,
             holders=None if shared else holders or 1,
             ttl_s=ttl,
-            timeout_s=timeout,
+            timeout_s=once_per if timeout is None else timeout,
             grace_s=grace,
+            once_per=rules,
         )
     except AcquireTimeout as busy:
         tell(str(busy))

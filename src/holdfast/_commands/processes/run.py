@@ -10,7 +10,10 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Self
 
+from ..._runtime.threads import drive
 from ..._util.clock import monotonic
+from ...core.locks.lease import claim_state_of
+from ...core.once import PeriodRun, Periods
 from ...errors import HoldfastError, LeaseLost, Misuse, Unsupported
 from ...sync import Client
 from .cannot_start import CannotStart
@@ -37,11 +40,12 @@ def run(
     ttl_s: float | None = None,
     timeout_s: float | None,
     grace_s: float = 10.0,
+    once_per: Periods | None = None,
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
     ``holders`` and ``tell`` are as for `RunLock`. A signal during the wait ends this process with 128 + its number;
-    later ones are forwarded to the command.
+    later ones are forwarded to the command. With ``once_per``, return 0 if the period has had its run.
 
     Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """
@@ -50,11 +54,21 @@ def run(
     if not 0 <= grace_s < math.inf:
         raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
+    once = None if once_per is None else PeriodRun(client.session, name, once_per)
+
+    def skip(once: PeriodRun) -> int:
+        tell(f"skipped: {name} has had its run in this period, by {once.last_run}")
+        return 0
+
     client.ping()
-    # Catch POSIX signals only from here on. Before this point no lock is held, so a signal may simply kill the process.
+    if once is not None and drive(once.is_done()):
+        return skip(once)
+    # Catch POSIX signals only from here on. Until now no lock is held.
     with SUPERVISOR.in_charge(client, is_single=True), _Signals() as signals:
         lease, token = lock.acquire(timeout_s)
         with lease:  # the end of this block raises LeaseLost if the lease was lost
+            if once is not None and not drive(once.begin(claim_state_of(client.session, lease))):
+                return skip(once)
             signals.queue_for_child()
             environment = {**environment_for_command(), "HOLDFAST_TOKEN": str(token), "HOLDFAST_NAME": name}
             try:
@@ -67,6 +81,8 @@ def run(
                 with contextlib.suppress(HoldfastError):
                     lease.release()
                 raise LeaseLost(f"the command was stopped, because lock:{name} could not be renewed in time")
+            if once is not None and code == 0 and child.gone is None and lease.is_held:
+                drive(once.finish(None))
             if child.gone is None and SUPERVISOR.has_left_processes(child):
                 tell(
                     "the command has ended and its lock is being released, but processes that it started are "
@@ -80,7 +96,6 @@ class _Signals:
 
     def __init__(self) -> None:
         self._child: Child | None = None
-        # OS signals received while the child process was starting, to forward later.
         self._pending: list[int] | None = None
         self._ended_by: int | None = None
         self._force_exit_at = math.inf

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable
 
 from ... import model
@@ -12,6 +13,9 @@ from .claims import ClaimsTransaction, Row, StoredTurnstile
 PAGE = 1000
 """The most turnstiles read for one page of a listing."""
 _COUNT = "SELECT coalesce(sum(token <= ?1), 0), coalesce(sum(token > ?1), 0) FROM claim WHERE turnstile = ?2"
+
+SWEEP_EVERY = 128
+"""One in so many claims that are detached removes the expired ones of other names, which may never be used again."""
 
 
 class TurnstileTransaction(ClaimsTransaction):
@@ -175,6 +179,10 @@ class TurnstileTransaction(ClaimsTransaction):
             "UPDATE claim SET ends = ?, inbox = ? WHERE turnstile = ? AND token = ?",
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
+        if not claim.inbox and zlib.crc32(claim.id.encode()) % SWEEP_EVERY == 0:
+            expired = "SELECT DISTINCT turnstile FROM claim WHERE ends <= ? LIMIT ?"
+            for (other,) in self.db.execute(expired, (self.now, 4 * SWEEP_EVERY)).fetchall():
+                self._sweep(other)
         if claim.inbox and claim.inbox != inbox:
             self._signal_attached(address, stored, claim.inbox)
         if claim.inbox == self.inbox:

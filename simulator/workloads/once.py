@@ -1,0 +1,245 @@
+"""Workloads whose hosts all want to do the same work, which must be done once."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from datetime import UTC
+from typing import Any
+
+from holdfast.contract import Capabilities
+from holdfast.core import once as marks
+from holdfast.errors import NoResult
+from holdfast.lab.checkers import Verdict, progress
+from holdfast.lab.history import Event
+
+from ..clocks import DRIFT, EPOCH_S
+from ..evictor import EVICTIONS
+from ..host import Host
+from ..plan import Plan
+from .application import Application, Call, SimulatedClient, check_promises, expect
+from .base import do_work
+from .rate_limits import RateLimit
+
+
+class Failed(Exception):
+    """Raised by work that fails."""
+
+
+def at_most_once(plan: Plan) -> bool:
+    return plan.seed // 2 % 2 == 1
+
+
+def keeps_claims(plan: Plan) -> bool:
+    """Return whether nothing in the run takes a claim away early. A reboot ends all claims on SQLite."""
+    return plan.tame and not plan.has(*EVICTIONS, "reboot", "power cut")
+
+
+def keep_s(plan: Plan) -> float:
+    return 12 * plan.ttl_s
+
+
+async def work(host: Host, call: Call, **facts: Any) -> str:
+    """Do the work of a call, and return the call's id. One run in four fails."""
+    host.note("ran", key=call.key, id=call.id, **facts)
+    await do_work(host)
+    if host.random.random() < 0.25:
+        raise Failed
+    host.note("worked", key=call.key, id=call.id)
+    return call.id
+
+
+def successes(events: Sequence[Event]) -> dict[str, Event]:
+    """Return the ends of the runs whose calls returned, by their ids."""
+    returned = {event["id"] for event in events if event["what"] == "done"}
+    return {event["id"]: event for event in events if event["what"] == "worked" and event["id"] in returned}
+
+
+class OnceWorkload(Application):
+    """What the workloads below share."""
+
+    idles = False
+
+    def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
+        verdict = Verdict("once")
+        self.check(plan, events, verdict)
+        return [progress.check(events), check_promises(events), verdict]
+
+    def check(self, plan: Plan, events: list[Event], verdict: Verdict) -> None:
+        raise NotImplementedError
+
+
+class OncePer(OnceWorkload):
+    """Each host's timer fires once in each period, with jitter. In most runs the ticks straddle the boundary."""
+
+    protocol = "once-per"
+    most_rounds = 6
+
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        return engine.cells
+
+    @staticmethod
+    def period_s(plan: Plan) -> float:
+        return (15.0, 60.0)[plan.ttl_s > 5]
+
+    def patience_s(self, plan: Plan) -> float:
+        return super().patience_s(plan) + 3 * (plan.rounds + 1) * self.period_s(plan)
+
+    async def round(self, host: Host) -> bool:
+        plan, runtime, period_s = host.plan, host.runtime, self.period_s(host.plan)
+        phase_s, jitter_s = (0.0, 0.0, 0.4 * period_s)[plan.seed % 3], period_s / 10
+        tick = math.floor((runtime.wall() - phase_s + jitter_s) / period_s) + 1
+        fires_at = tick * period_s + phase_s + host.random.uniform(-jitter_s, jitter_s)
+        await runtime.sleep(fires_at - runtime.wall())
+        if abs(runtime.wall() - fires_at) > jitter_s / 10:  # the host was paused, or its clock was set
+            return False
+        once = SimulatedClient(host).once_per(
+            "x", period_s, tz=UTC, at_most_once=at_most_once(plan), ttl_s=host.ttl_s()
+        )
+        tick -= int(EPOCH_S / period_s)
+        with Call(host, "once", "x", tick=tick) as call:
+            began = runtime.now()
+            try:
+                result = await once.call(work, host, call, tick=tick)
+            except Failed:
+                call.result["failed"] = True
+            else:
+                expect(host, result in (None, call.id), "a call returns its own result or None")
+                if result is None and runtime.now() - began < period_s:  # otherwise it has given up waiting
+                    call.result["skipped"] = tick
+        return not call.error
+
+    def check(self, plan: Plan, events: list[Event], verdict: Verdict) -> None:
+        if not plan.tame or plan.has("power cut"):  # the engine may forget what was written
+            return
+        succeeded, last = successes(events), dict[int, Event]()
+        in_doubt = {event["id"] for event in events if event["what"] == "call"} if at_most_once(plan) else set()
+        in_doubt -= {event["id"] for event in events if event["what"] == "done"}
+        runs: dict[str, Event] = {}
+        newest = -math.inf  # the latest tick that may have been recorded
+        for event in events:
+            if event["what"] == "ran":
+                verdict.checked += 1
+                earlier = last.get(event["tick"])
+                if earlier is not None and (at_most_once(plan) or earlier["id"] in succeeded):
+                    verdict.add("twice", f"tick {event['tick']} ran twice", earlier, event)
+                last[event["tick"]] = runs[event["id"]] = event
+            if event["what"] == ("ran" if at_most_once(plan) else "worked"):
+                newest = max(newest, runs[event["id"]]["tick"])
+            elif event["what"] == "call" and at_most_once(plan) and _may_record(event, events, in_doubt):
+                newest = max(newest, event["tick"])
+            elif event.get("skipped", -math.inf) > newest:
+                verdict.add("dropped", f"tick {event['skipped']} was skipped, although it had no run", event)
+
+
+def _may_record(call: Event, events: Sequence[Event], in_doubt: set[str]) -> bool:
+    """Return whether a call that records its tick first has done so, or has ended in a way that leaves it open."""
+    return call["id"] in in_doubt or any(one["what"] == "ran" and one["id"] == call["id"] for one in events)
+
+
+class Marking(OnceWorkload):
+    """A workload whose records expire by themselves. In the end the engine must have no claim."""
+
+    @classmethod
+    def runs_on(cls, engine: Capabilities) -> bool:
+        return RateLimit.runs_on(engine)
+
+    def rest_s(self, plan: Plan) -> float:
+        return super().rest_s(plan) + 1.02 * keep_s(plan)
+
+    def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
+        verdict = Verdict("left")
+        if hosts[0].plan.tame and not hosts[0].plan.has("step back"):
+            verdict.checked += 1
+            for address, claim_id, _ in hosts[0].backend.status():
+                verdict.add("claim", f"{claim_id} is still in {address} after its time to live")
+        return [*super().check_final_state(hosts), verdict]
+
+
+class Once(Marking):
+    """The hosts get the same few messages again and again, also after their records have expired."""
+
+    protocol = "once"
+    most_rounds = 5
+
+    async def round(self, host: Host) -> bool:
+        plan, key = host.plan, host.key()
+        await host.runtime.sleep(host.random.choice((0.0, 0.0, 0.1, 0.6)) * keep_s(plan) * host.random.random())
+        once = SimulatedClient(host).once(key, keep_s(plan), at_most_once=at_most_once(plan), ttl_s=host.ttl_s())
+        with Call(host, "once", key) as call:
+            try:
+                call.result["result"] = await once.call(work, host, call)
+            except Failed:
+                call.result["failed"] = True
+            except NoResult:
+                expect(host, at_most_once(plan), "a failed run is repeated")
+        return not call.error
+
+    def patience_s(self, plan: Plan) -> float:
+        return super().patience_s(plan) + plan.rounds * keep_s(plan)
+
+    def check(self, plan: Plan, events: list[Event], verdict: Verdict) -> None:
+        succeeded, lasts_s = successes(events), keep_s(plan) * (1 - DRIFT)
+        calls: dict[str, Event] = {}
+        worked: dict[str, Event] = {}
+        binding: dict[str, Event] = {}  # by key, the last event after which a record was certainly made
+        for event in events:
+            what, id = event["what"], event.get("id", "")
+            if what == "call":
+                calls[id] = event
+            elif what == "worked":
+                worked[id] = event
+                if id in succeeded:
+                    binding[event["key"]] = event
+            elif what == "ran":
+                verdict.checked += 1
+                earlier = binding.get(event["key"])
+                if keeps_claims(plan) and earlier is not None and event["at"] < earlier["at"] + lasts_s:
+                    verdict.add("twice", f"{event['key']} ran twice within {lasts_s:g} s", earlier, event)
+                if at_most_once(plan):
+                    binding[event["key"]] = calls[id]
+            elif "result" in event and worked.get(event["result"], {}).get("key") != calls[id]["key"]:
+                verdict.add("result", f"{id} got a result that no run of its key had", event)
+
+
+class QueuedOnce(Marking):
+    """As Celery's `queued_once`: a host queues a message unless one is marked, and a worker removes its mark."""
+
+    protocol = "queued-once"
+
+    async def round(self, host: Host) -> bool:
+        key, session = host.key(), host.session
+        with Call(host, "queue", key) as call:
+            mark = await marks.set_mark(session, key, keep_s(host.plan), call.id.encode())
+            if not isinstance(mark, str):
+                call.result["result"] = mark.payload.decode()
+                return True
+            host.note("queued_message", key=key, id=call.id)
+            for _ in range(2):  # before the task and after it
+                await do_work(host)
+                host.note("started", key=key, id=call.id)
+                await marks.remove_mark(session, key, mark)
+            host.note("unmarked", key=key, id=call.id)
+        return call.error != "Unavailable"
+
+    def check(self, plan: Plan, events: list[Event], verdict: Verdict) -> None:
+        calls: dict[str, Event] = {}
+        waiting: dict[str, Event] = {}
+        unmarked: dict[str, float] = {}
+        for event in events if keeps_claims(plan) else ():
+            what, id = event["what"], event.get("id", "")
+            if what == "call":
+                calls[id] = event
+            elif what == "queued_message":
+                verdict.checked += 1
+                for one in waiting.values():
+                    if one["key"] == event["key"] and event["at"] < one["at"] + keep_s(plan) * (1 - DRIFT):
+                        verdict.add("twice", f"{event['key']} is queued twice", one, event)
+                waiting[id] = calls[id]
+            elif what == "started":
+                waiting.pop(id, None)
+            elif what == "unmarked":
+                unmarked[id] = event["at"]
+            elif "result" in event and unmarked.get(event["result"], math.inf) < calls[id]["at"]:
+                verdict.add("dropped", f"{id} was not queued, because of a message that had been handled", event)

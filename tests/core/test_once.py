@@ -1,0 +1,243 @@
+"""Once per period and once per key, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import random
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from holdfast import Misuse, NoResult, OutcomeUnknown, testing
+from holdfast.core.once import periods
+from holdfast.engines.memory import CAPABILITIES
+from tests.support.apis import Api, go
+
+DAY_S = 86_400
+NOON = datetime(2031, 5, 5, 12, tzinfo=UTC).timestamp()
+
+both_apis = pytest.mark.parametrize("api", [Api("sync"), Api("aio")], ids=lambda api: api.name)
+
+
+def runs(calls: Iterable[float], period_s: float, tz: str = "UTC") -> list[float]:
+    """Return the calls that run, of those at these times."""
+    rules, last, found = periods(CAPABILITIES, "x", period_s, None, tz, False), None, []
+    for at in calls:
+        if (number := rules.due(at, last)) is not None:
+            last = {"at": at, "number": number, "period_s": period_s}
+            found.append(at)
+    return found
+
+
+@pytest.mark.parametrize("period_s", [60, 3600, DAY_S])
+def test_each_tick_runs_once_wherever_it_falls_around_a_boundary(period_s: int) -> None:
+    draw = random.Random(1)
+    for phase_s in [*range(-40, 41, 2), period_s // 2]:
+        ticks = [NOON + DAY_S / 2 + tick * period_s + phase_s for tick in range(12)]
+        calls = [tick + draw.uniform(-7, 7) for tick in ticks for _ in range(3)]
+        assert runs(calls, period_s) == calls[::3]
+
+
+@pytest.mark.parametrize("tz", ["Europe/London", "America/New_York", "America/Santiago", "Australia/Lord_Howe"])
+@pytest.mark.parametrize("hours", [6, 24])
+@pytest.mark.parametrize("after_s", [-3, 0, 1800, 9000])
+def test_a_local_cron_runs_each_tick_of_a_year_with_daylight_saving(tz: str, hours: int, after_s: int) -> None:
+    first = datetime(2025, 1, 1, tzinfo=ZoneInfo(tz)) + timedelta(seconds=after_s)
+    ticks = [first + timedelta(hours=hours * count) for count in range(365 * 24 // hours)]
+    # A time that the clock shows twice fires twice, and one that it skips does not fire.
+    ticks = [tick for tick in ticks if tick.astimezone(UTC).astimezone(tick.tzinfo) == tick]
+    calls = [tick.replace(fold=fold).timestamp() for tick in ticks for fold in (0, 1)]
+    assert runs(calls, hours * 3600, tz) == calls[::2]
+
+
+def test_an_hourly_job_runs_25_times_on_the_longest_day() -> None:
+    midnight = datetime(2025, 10, 26, tzinfo=ZoneInfo("Europe/Berlin")).timestamp()
+    hours = [midnight + hour * 3600 for hour in range(25)]
+    assert runs(hours, 3600, "Europe/Berlin") == hours
+    assert runs(hours, DAY_S, "Europe/Berlin") == [midnight]
+
+
+@pytest.mark.parametrize(("period_s", "form", "begins"), [(3600, "%M", "00"), (7 * DAY_S, "%w %H:%M", "1 00:00")])
+def test_frequent_calls_run_when_a_local_period_begins(period_s: int, form: str, begins: str) -> None:
+    calls = range(int(NOON), int(NOON) + 3 * period_s, 60 if period_s == 3600 else 1800)
+    _, *later = runs(calls, period_s, "Asia/Kolkata")
+    assert [f"{datetime.fromtimestamp(at, ZoneInfo('Asia/Kolkata')):{form}}" for at in later] == [begins] * 3
+
+
+def test_a_call_just_before_midnight_is_a_duplicate_of_the_run_at_noon() -> None:
+    assert runs([NOON, NOON + DAY_S / 2 - 5, NOON + DAY_S / 2 + 40], DAY_S) == [NOON, NOON + DAY_S / 2 + 40]
+
+
+@both_apis
+@pytest.mark.parametrize("at_most_once", [False, True])
+def test_a_failed_run_of_a_period_is_repeated_unless_at_most_once(api: Api, at_most_once: bool) -> None:
+    async def scenario(hf: Any) -> None:
+        hf.session.runtime.wall = lambda: NOON
+        once = hf.once_per("job:{divisor}", DAY_S, tz="UTC", at_most_once=at_most_once)
+        with pytest.raises(ZeroDivisionError):
+            await go(once.call(api.function(lambda: 1 / 0)))
+        works = api.function(lambda: "ran")
+        assert [await go(once.call(works)) for _ in range(2)] == [None if at_most_once else "ran", None]
+        hf.session.runtime.wall = lambda: NOON + DAY_S
+        assert await go(once.call(works)) == "ran"
+        half = once(api.function(lambda divisor: 1 / divisor))
+        assert [await go(half(divisor)) for divisor in (2, 4, 2)] == [0.5, 0.25, None]
+
+    api.run(scenario)
+
+
+@both_apis
+def test_periods_follow_the_clock_of_a_test(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        job = hf.once_per("job", DAY_S, tz="UTC")(api.function(lambda: "ran"))
+        assert await go(job()) == "ran"
+        await go(hf.clock.advance(DAY_S))
+        assert await go(job()) == "ran"
+
+    api.run(scenario)
+
+
+def test_a_changed_period_counts_from_the_last_run(hf: Any) -> None:
+    def call(after_s: float, period_s: float) -> Any:
+        hf.session.runtime.wall = lambda: NOON + after_s
+        return hf.once_per("job", period_s, tz="UTC").call(lambda: "ran")
+
+    assert [call(0, DAY_S), call(60, 3600), call(3600, 3600), call(7200, DAY_S)] == ["ran", None, "ran", None]
+    assert call(DAY_S, DAY_S) == "ran"
+
+
+def test_a_record_from_the_future_or_of_another_program_is_reported(hf: Any) -> None:
+    job = hf.once_per("job", DAY_S)(lambda: "ran")
+    hf.session.runtime.wall = lambda: NOON + 365 * DAY_S
+    job()
+    hf.session.runtime.wall = lambda: NOON
+    with pytest.raises(Misuse, match=r"in the future.*drop"):
+        job()
+    for value, message in ((b"mine", "something else"), (b'{"once": 2}', "newer release")):
+        with hf.lock("job") as lease:
+            hf.cell("once:job").open(lease).put(value)
+        with pytest.raises(Misuse, match=message):
+            job()
+    hf.cell("once:job").drop()
+    assert job() == "ran"
+
+
+@both_apis
+@pytest.mark.parametrize("result", [None, 0, "", [], False, {"é\ud800": (1, 2)}, "x" * 4094], ids=lambda _: "")
+def test_a_duplicate_gets_the_stored_result_until_it_expires(api: Api, result: Any) -> None:
+    async def scenario(hf: Any) -> None:
+        ran: list[str] = []
+
+        def body(key: str) -> Any:
+            ran.append(key)
+            return result
+
+        handle = hf.once("hook:{key}", keep_s=100)(api.function(body))
+        assert [await go(handle(key)) for key in "aba"] == [json.loads(json.dumps(result))] * 3
+        for expected in ("ab", "aba"):
+            await go(hf.clock.advance(60))
+            await go(handle(key="a"))
+            assert "".join(ran) == expected
+
+    api.run(scenario)
+
+
+@both_apis
+def test_a_failed_key_runs_again_unless_at_most_once(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        retried, strict, works = hf.once("a"), hf.once("b", at_most_once=True), api.function(lambda: 1)
+        for once in (retried, strict):
+            with pytest.raises(ZeroDivisionError):
+                await go(once.call(api.function(lambda: 1 / 0)))
+        assert await go(retried.call(works)) == 1
+        with pytest.raises(NoResult, match="forget"):
+            await go(strict.call(works))
+        for number in (2, 3):
+            assert [await go(strict.forget()) for _ in range(2)] == [True, False]
+            assert await go(strict.call(api.function(lambda given: given), number)) == number
+
+    api.run(scenario)
+
+
+@pytest.mark.parametrize("result", [b"bytes", "x" * 4095], ids=["bytes", "long"])
+def test_a_run_whose_result_cannot_be_stored_still_counts(hf: Any, result: Any) -> None:
+    with pytest.raises(Misuse, match="has run and will not run again"):
+        hf.once("a").call(lambda: result)
+    with pytest.raises(NoResult, match="could not be stored"):
+        hf.once("a").call(pytest.fail)
+
+
+def test_duplicates_that_arrive_during_a_run_wait_and_one_takes_over_from_a_failure() -> None:
+    all_wait, waiting = asyncio.Event(), itertools.count(1)
+
+    def hook(event: Any) -> None:
+        if event.kind == "waiting" and next(waiting) == 3:
+            all_wait.set()
+
+    async def scenario(hf: Any) -> None:
+        attempts = itertools.count()
+
+        @hf.once("a")
+        async def handle() -> float:
+            await all_wait.wait()
+            return 1 / next(attempts)
+
+        first = asyncio.create_task(handle())
+        others = [asyncio.create_task(handle()) for _ in range(3)]
+        assert await asyncio.gather(*others) == [1.0] * 3
+        assert isinstance(first.exception(), ZeroDivisionError)
+
+    Api("aio").run(scenario, hooks=[hook])
+
+
+@pytest.mark.parametrize(("recipe", "op"), [("once", "enter"), ("once", "renew"), ("once_per", "put")])
+@pytest.mark.parametrize("done", [False, True])
+def test_a_run_is_recorded_after_an_outage_longer_than_the_patience(recipe: str, op: Any, done: bool) -> None:
+    with testing.client(patience_s=0.05) as hf:
+        hf.session.runtime.wall = lambda: NOON  # type: ignore[method-assign]
+        once = getattr(hf, recipe)("a", DAY_S)
+        once.call(lambda: bool(hf.engine.unavailable(times=12, op=op, done=done)))
+        once.call(pytest.fail)
+
+
+def test_a_run_that_cannot_be_recorded_says_that_it_has_run(hf: Any) -> None:
+    with pytest.raises(OutcomeUnknown, match="'a' has run"):
+        hf.once("a").call(lambda: bool(hf.engine.unavailable(op="enter")))
+
+
+def test_a_cancellation_after_the_work_still_records_it() -> None:
+    async def scenario(hf: Any) -> None:
+        async def work() -> str:
+            hf.engine.unavailable(times=1, op="enter")
+            task.cancel()
+            return "first"
+
+        task = asyncio.create_task(hf.once("a").call(work))
+        await asyncio.wait([task])
+        assert task.cancelled()
+        assert await hf.once("a").call(work) == "first"
+
+    Api("aio").run(scenario)
+
+
+def test_the_engine_in_memory_drops_expired_keys(hf: Any) -> None:
+    for key in range(400):
+        hf.once(str(key), keep_s=1).call(int)
+        if key % 20 == 0:
+            hf.clock.advance(2)
+    assert len(hf.engine.queues) < 120
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"period_s": "1d"}, {"period_s": 0}, {"period_s": float("nan")}, {"slack_s": 31}, {"tz": "Mars"}, {"tz": 1}],
+    ids=str,
+)
+def test_bad_settings_are_refused_at_once(hf: Any, options: dict[str, Any]) -> None:
+    with pytest.raises(Misuse, match=r"period|slack|time zone"):
+        hf.once_per("a", **{"period_s": 60, **options})

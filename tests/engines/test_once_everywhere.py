@@ -1,0 +1,69 @@
+"""Once per period and once per key on real engines."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from pathlib import Path
+
+import pytest
+
+import holdfast
+from holdfast import NoResult, Unsupported
+from holdfast.engines.sqlite import turnstile
+from holdfast.lab.servers import eventually
+
+pytestmark = pytest.mark.live
+
+LONG_S = 300 * 86_400.0
+
+
+def fail() -> None:
+    raise KeyError
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "redis", "etcd", "postgres", "mysql", "zookeeper", "quorum"])
+def test_the_record_of_a_period_outlives_its_client(request: pytest.FixtureRequest, engine: str) -> None:
+    url = str(request.getfixturevalue(f"{engine}_url"))
+    for expected in ("ran", None):
+        with holdfast.connect(url) as hf:
+            assert hf.once_per("job", LONG_S, slack_s=3600).call(lambda: "ran") == expected
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "redis", "etcd", "postgres", "mysql"])
+def test_the_record_of_a_key_outlives_its_client_and_expires(request: pytest.FixtureRequest, engine: str) -> None:
+    url = str(request.getfixturevalue(f"{engine}_url"))
+    with holdfast.connect(url) as hf:
+        hf.once("short", 3).call(lambda: 1)
+        hf.once("long", LONG_S).call(lambda: "x" * 4094)
+        with pytest.raises(KeyError):
+            hf.once("failed", at_most_once=True).call(fail)
+    with holdfast.connect(url) as hf:
+        assert hf.once("long", LONG_S).call(lambda: "") == "x" * 4094
+        with pytest.raises(NoResult):
+            hf.once("failed", at_most_once=True).call(fail)
+        assert hf.once("long").forget()
+        assert hf.once("long").call(lambda: "again") == "again"
+        eventually(lambda: hf.once("short", 60).call(lambda: 2) == 2, 60, "the record did not expire")
+
+
+@pytest.mark.parametrize("engine", ["zookeeper", "quorum"])
+def test_an_engine_that_cannot_keep_a_key_says_so(request: pytest.FixtureRequest, engine: str) -> None:
+    url = str(request.getfixturevalue(f"{engine}_url"))
+    with holdfast.connect(url) as hf, pytest.raises(Unsupported, match=f"{engine} engine does not support once"):
+        hf.once("a")
+
+
+def test_sqlite_deletes_expired_keys_that_never_come_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(turnstile, "SWEEP_EVERY", 1)
+    path = tmp_path / "locks.db"
+    with holdfast.connect(f"sqlite:///{path}") as hf:
+        hf.once("old", 2).call(int)
+
+        def is_deleted() -> bool:
+            hf.once("new").forget()
+            hf.once("new").call(int)
+            with contextlib.closing(sqlite3.connect(path)) as db:
+                return not db.execute("SELECT 1 FROM turnstile WHERE address LIKE '%:old'").fetchall()
+
+        eventually(is_deleted, 60, "the expired key stays in the file")
