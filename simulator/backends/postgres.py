@@ -68,7 +68,7 @@ class Postgres(SingleServer):
     urls: ClassVar[tuple[str, ...]] = (*[DIRECT] * 8, POOLED, POLLING)
     asyncio_shares: ClassVar[tuple[float, ...]] = (0.0, 0.0, 0.3, 1.0)
     constants: ClassVar = {
-        "engines.common.connection_pool.IDLE_S": (0.0, 0.1),
+        "_transport.connection_pool.IDLE_S": (0.0, 0.1),
         "engines.postgres.cleanup.AGAIN_S": (0.01,),
         "engines.postgres.cleanup.BATCH": (1, 2),
         "engines.postgres.cleanup.EVERY_S": (0.05, 1.0),
