@@ -27,8 +27,8 @@ groups:
         annotations:
           summary: "More than 1 % of those who ask for a {{ $labels.kind }} give up."
       - alert: LeaseHeldLong
-        expr: histogram_quantile(0.9, sum by (le, kind) (rate(holdfast_lease_held_seconds_bucket{kind="lock"}[15m]))) > 60
-        for: 15m
+        expr: time() - (holdfast_oldest_lease_timestamp_seconds{kind="lock"} > 0) > 300
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "One lock in ten is held for longer than a minute."
+          summary: "{{ $labels.instance }} has held a lock for more than five minutes, and may be stuck: see holdfast status."

@@ -4,14 +4,39 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import threading
 import weakref
 from typing import NamedTuple
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram
 
+from .._util import forks
 from ..errors import Misuse
 from .event import ENDS, KINDS, Event
-from .series import BUCKETS_S, Key, Label, SeriesKeys
+from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
+
+
+class OldestLease(HeldSince):
+    """A gauge of the time at which the oldest held lease was acquired.
+
+    A time, unlike an age, stays right in the files of the multiprocess mode while the process hangs.
+    """
+
+    def __init__(self, gauge: Gauge) -> None:
+        super().__init__()
+        self._gauge, self._lock = gauge, threading.RLock()
+        forks.in_child(self._forget)
+
+    def note(self, event: Event) -> None:
+        with self._lock:
+            super().note(event)
+            self._gauge.set(self.oldest)
+
+    def _forget(self) -> None:
+        self._lock = threading.RLock()
+        if self.starts:
+            self.starts.clear()
+            self._gauge.set(0)
 
 
 class PrometheusSeries(NamedTuple):
@@ -22,6 +47,7 @@ class PrometheusSeries(NamedTuple):
     held: Gauge
     wait_s: Histogram
     held_s: Histogram
+    oldest: OldestLease
 
 
 class Prometheus:
@@ -65,6 +91,13 @@ class Prometheus:
                 buckets=BUCKETS_S,
                 registry=registry,
             )
+            self._oldest = Gauge(
+                "holdfast_oldest_lease_timestamp_seconds",
+                "When the oldest lease that this process holds was acquired; 0 if it holds none.",
+                labels,
+                multiprocess_mode="liveall",  # the minimum would be the 0 of an idle process
+                registry=registry,
+            )
         except ValueError as duplicate:
             raise Misuse(
                 "other code has registered metrics with holdfast's names: pass another registry to prometheus(); "
@@ -73,7 +106,7 @@ class Prometheus:
 
     def again(self, registry: CollectorRegistry, label: Label | None) -> Prometheus:
         """Return another hook for ``registry``. It shares this one's metrics, or replaces them if the labels differ."""
-        metrics = self._events, self._waiting, self._held, self._wait_s, self._held_s
+        metrics = self._events, self._waiting, self._held, self._wait_s, self._held_s, self._oldest
         for metric in metrics:
             with contextlib.suppress(KeyError):  # tests and notebooks empty the registry
                 registry.unregister(metric)
@@ -98,20 +131,23 @@ class Prometheus:
                 series.waiting.dec()
             if kind == "held":
                 series.held.inc()
+                series.oldest.note(event)
         elif kind in ENDS:
             series.held_s.observe(event.elapsed_s)
             series.held.dec()
+            series.oldest.note(event)
 
     def _make(self, key: Key) -> PrometheusSeries:
         """Create the series for ``key``. The counters start at 0, or Prometheus would not see the first event."""
-        series = self._series[key] = PrometheusSeries(
+        series = PrometheusSeries(
             {kind: self._events.labels(*key, kind) for kind in KINDS},
             self._waiting.labels(*key),
             self._held.labels(*key),
             self._wait_s.labels(*key),
             self._held_s.labels(*key),
+            OldestLease(self._oldest.labels(*key)),
         )
-        return series
+        return self._series.setdefault(key, series)
 
 
 _latest: weakref.WeakKeyDictionary[CollectorRegistry, Prometheus] = weakref.WeakKeyDictionary()

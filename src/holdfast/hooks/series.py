@@ -1,12 +1,12 @@
-"""Code shared by the Prometheus and OpenTelemetry metrics: the histogram buckets, and a limit on
-the number of time series.
-"""
+"""What the Prometheus and OpenTelemetry metrics share: buckets, labels, and the start of the oldest lease."""
 
 from __future__ import annotations
 
+import time
+from collections import OrderedDict
 from collections.abc import Callable
 
-from .event import Event
+from .event import ENDS, Event
 
 BUCKETS_S = (
     *(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5),
@@ -51,3 +51,21 @@ class SeriesKeys:
             else:
                 label = OTHER
         return event.engine, turnstile.kind, label
+
+
+class HeldSince:
+    """When the held leases of one series were acquired. Its user keeps threads apart."""
+
+    def __init__(self) -> None:
+        self.starts: OrderedDict[int, float] = OrderedDict()
+
+    def note(self, event: Event) -> None:
+        if event.kind == "held":
+            self.starts[event.life] = time.time()
+        elif event.kind in ENDS:
+            self.starts.pop(event.life, None)
+
+    @property
+    def oldest(self) -> float:
+        """The earliest start in seconds since 1970, or 0 if no lease is held."""
+        return next(iter(self.starts.values()), 0.0)

@@ -18,7 +18,7 @@ from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tr
 from .. import __version__
 from .._util import forks
 from .event import ENDS, KINDS, Event
-from .series import BUCKETS_S, Key, Label, SeriesKeys
+from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
 
 ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 
@@ -26,12 +26,13 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 class OpenTelemetrySeries:
     """The counts of events for one set of attributes."""
 
-    __slots__ = ("attributes", "events", "held", "waiting")
+    __slots__ = ("attributes", "events", "held", "since", "waiting")
 
     def __init__(self, key: Key) -> None:
         self.attributes: dict[str, str] = dict(zip(ATTRIBUTES, key, strict=False))
         self.events: dict[str, int] = dict.fromkeys(KINDS, 0)
         self.waiting = self.held = 0
+        self.since = HeldSince()
 
 
 class OpenTelemetry:
@@ -54,6 +55,7 @@ class OpenTelemetry:
         meter.create_observable_up_down_counter(
             "holdfast.lease.count", [self._count], "{lease}", "Leases waiting or held."
         )
+        meter.create_observable_gauge("holdfast.lease.oldest.age", [self._age], "s", "Age of the oldest held lease.")
         self._wait_s = meter.create_histogram(
             "holdfast.lease.wait.duration",
             "s",
@@ -82,6 +84,7 @@ class OpenTelemetry:
         with self._lock:
             series = self._series.get(key) or self._series.setdefault(key, OpenTelemetrySeries(key))
             series.events[kind] += 1
+            series.since.note(event)
             if kind == "held":
                 series.held += 1
             elif kind == "waiting":
@@ -108,6 +111,12 @@ class OpenTelemetry:
         for series in list(self._series.values()):
             yield Observation(series.waiting, {**series.attributes, "holdfast.state": "waiting"})
             yield Observation(series.held, {**series.attributes, "holdfast.state": "held"})
+
+    def _age(self, _: CallbackOptions) -> Iterator[Observation]:
+        for series in list(self._series.values()):
+            with self._lock:
+                since = series.since.oldest
+            yield Observation(since and max(0.0, time.time() - since), series.attributes)
 
     def _trace(self, event: Event) -> None:
         kind = event.kind
