@@ -21,15 +21,18 @@ from .constants import CORE
 from .evictor import EVICTIONS
 from .plan import Plan, Ranges, make
 from .workloads.balancing import Balancing
+from .workloads.barriers import Barrier
 from .workloads.base import Workload
 from .workloads.cell_entries import CellEntries
 from .workloads.cells import Cells
 from .workloads.contention import Contention
 from .workloads.detaching import Detaching
 from .workloads.elections import Election
+from .workloads.evictions import Evictions
 from .workloads.groups import Group
 from .workloads.hand_overs import HandOver
 from .workloads.health import GroupHealth
+from .workloads.latches import Latch
 from .workloads.leader_records import LeaderRecords
 from .workloads.lock_uses import LockUses, ReadersAgain
 from .workloads.locks import Crowd, Lock, LongHolds, ReadWrite, Semaphore
@@ -43,6 +46,7 @@ from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
 from .workloads.store_days import StoreDays, StoreHours
 from .workloads.store_restores import StoreRestores
 from .workloads.stores import Store, StoreList
+from .workloads.worker_ids import WorkerIds
 
 
 class Kind(NamedTuple):
@@ -62,6 +66,10 @@ RECIPES: tuple[type[Workload], ...] = (
     OncePer,
     Once,
     QueuedOnce,
+    Barrier,
+    Latch,
+    WorkerIds,
+    Evictions,
     Detaching,
     Election,
     Cells,

@@ -44,6 +44,7 @@ FILES = {
             "lease",
             "lock",
             "once",
+            "parties",
             "partitions",
             "rate_limit",
             "watch",

@@ -31,7 +31,8 @@ _NAMES = {
     "core.partitions.membership": "Participant",
     "core.partitions.worker": "Preference Worker",
     "errors": """
-        AcquireTimeout HoldfastError LeaseLost Misuse NoResult OutcomeUnknown StaleToken Unavailable Unsupported
+        AcquireTimeout HoldfastError LeaseLost Misuse NoResult OutcomeUnknown RateLimited StaleToken Unavailable
+        Unsupported
     """,
     "model": "CellSnapshot Change Claim Turnstile",
     "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Placement Rendezvous",
@@ -45,7 +46,7 @@ _NAMES = {
     "store.maintenance.status": "NodeStatus StoreStatus",
     "sync": """
         Both Cell Client Election Group Health Leadership Lease Lock MemberLease OpenCell PartitionLease Partitions
-        Once OncePer RateLimit RWLock Share StickyLease connect whoami
+        Once OncePer RateLimit RWLock Share StickyLease connect whoami Barrier Latch WorkerId
     """,
 }
 """The public names, by their modules. Type checkers read them from the imports below."""
@@ -85,6 +86,7 @@ if TYPE_CHECKING:
     from .errors import Misuse as Misuse
     from .errors import NoResult as NoResult
     from .errors import OutcomeUnknown as OutcomeUnknown
+    from .errors import RateLimited as RateLimited
     from .errors import StaleToken as StaleToken
     from .errors import Unavailable as Unavailable
     from .errors import Unsupported as Unsupported
@@ -118,12 +120,14 @@ if TYPE_CHECKING:
     from .store.maintenance.map_cell import ChangeProgress as ChangeProgress
     from .store.maintenance.status import NodeStatus as NodeStatus
     from .store.maintenance.status import StoreStatus as StoreStatus
+    from .sync import Barrier as Barrier
     from .sync import Both as Both
     from .sync import Cell as Cell
     from .sync import Client as Client
     from .sync import Election as Election
     from .sync import Group as Group
     from .sync import Health as Health
+    from .sync import Latch as Latch
     from .sync import Leadership as Leadership
     from .sync import Lease as Lease
     from .sync import Lock as Lock
@@ -137,6 +141,7 @@ if TYPE_CHECKING:
     from .sync import RWLock as RWLock
     from .sync import Share as Share
     from .sync import StickyLease as StickyLease
+    from .sync import WorkerId as WorkerId
     from .sync import connect as connect
     from .sync import whoami as whoami
 else:

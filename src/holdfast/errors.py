@@ -19,6 +19,12 @@ class AcquireTimeout(HoldfastError, TimeoutError):
     """The lock was not acquired within ``timeout_s`` seconds. The client has left the queue."""
 
 
+class RateLimited(AcquireTimeout):
+    """A rate limit allowed no call in time. It will in ``retry_after_s`` seconds, unless others come first."""
+
+    retry_after_s = 0.0
+
+
 class LeaseLost(HoldfastError):
     """The lease ended before its holder released it. Another client may hold the lock by now."""
 

@@ -42,10 +42,22 @@ PAIRS = {"close": "aclose", "__enter__": "__aenter__", "__exit__": "__aexit__"}
 KEPT = {"__init__", "__call__", "__getitem__"}
 CLASSES = [
     *("Client", "Lock", "RWLock", "Both", "Lease", "Cell", "OpenCell", "Election", "Leadership", "Group", "Health"),
+    *("Barrier", "Latch"),
     *("Partitions", "Share"),
 ]
 WITHOUT_IO = {
-    "Client": {"lock", "rwlock", "semaphore", "cell", "election", "group", "partitions", "rate_limit"},
+    "Client": {
+        "lock",
+        "rwlock",
+        "semaphore",
+        "cell",
+        "election",
+        "group",
+        "partitions",
+        "rate_limit",
+        "barrier",
+        "latch",
+    },
     "RWLock": {"read", "write"},
     "Lock": {"__call__"},
     "Election": {"observe"},

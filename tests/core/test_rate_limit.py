@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import pickle
 from typing import Any
 
 import pytest
 
-from holdfast import AcquireTimeout, Misuse, Unavailable
+from holdfast import AcquireTimeout, Misuse, RateLimited, Unavailable
 from holdfast.core.locks import lease
 from tests.support.apis import Api, go
 
@@ -103,3 +105,37 @@ def test_a_wrong_limit_is_refused(api: Api) -> None:
                 hf.rate_limit(name, 1)
 
     api.run(scenario)
+
+
+def test_a_refusal_says_when_to_try_again(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        limit = hf.rate_limit("api", 3, per_s=60)
+        for _ in range(3):
+            assert await go(limit.retry_after_s()) == 0
+            await go(limit.wait())
+            await go(hf.clock.advance(10))
+        with pytest.raises(RateLimited, match=r"^the rate limit 'api' \(3 in 60 s\) .* again in 30.0 s$") as refused:
+            await go(limit.wait(timeout_s=0))
+        after_s = pickle.loads(pickle.dumps(refused.value)).retry_after_s
+        assert after_s == await go(limit.retry_after_s()) == 30
+        assert await go(hf.rate_limit("api", 1, per_s=60).retry_after_s()) == 50, "a lower limit needs more to expire"
+        with hf.engine.unavailable(op="look"), pytest.raises(RateLimited, match=r"in 60\.0 s"):
+            await go(limit.wait(timeout_s=0))
+        await go(hf.clock.advance(await go(limit.retry_after_s())))
+        assert await go(limit.take())
+
+    api.run(scenario)
+
+
+def test_the_time_to_try_again_comes_after_all_waiters() -> None:
+    async def scenario(hf: Any) -> None:
+        limit, waits, times = hf.rate_limit("api", 2, per_s=600), list[Any](), list[float]()
+        for _ in range(6):
+            times.append(hf.clock.now() + await limit.retry_after_s())
+            waits.append(asyncio.create_task(limit.wait()))
+            await hf.clock.advance(50)
+        assert [round(at - times[0]) for at in times] == [0, 50, 600, 650, 1200, 1250]
+        await hf.clock.advance(times[-1] + 1 - hf.clock.now())
+        assert all(wait.done() for wait in waits)
+
+    Api("aio").run(scenario)

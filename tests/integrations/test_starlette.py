@@ -212,3 +212,16 @@ def test_a_starlette_that_is_too_old_is_refused(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(starlette, "__version__", "0.25.0")
     with pytest.raises(holdfast.Unsupported, match=r"Starlette 0\.26 or later, not 0\.25\.0"):
         importlib.import_module(lifespan.__module__)
+
+
+def test_a_rate_limit_is_told_as_429_with_the_time_to_try_again() -> None:
+    app = FastAPI(lifespan=lifespan("memory://rate", patience_s=30), exception_handlers=exception_handlers)
+
+    @app.get("/")
+    async def search(hf: HF) -> None:
+        await hf.rate_limit("search", 1, per_s=3600).wait(timeout_s=0)
+
+    with served(app) as http:
+        first, second = http.get("/"), http.get("/")
+    assert (first.status_code, second.status_code, second.json()) == (200, 429, {"detail": "too many requests"})
+    assert 3000 < int(second.headers["Retry-After"]) <= 3600

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from holdfast.core import election, hand_over, held_leases, lease_holder, once
+from holdfast.core import barrier, election, eviction, hand_over, held_leases, latch, lease_holder, once, worker_ids
 from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both
 from holdfast.core.locks.kept_lease import KeptLease
@@ -107,6 +107,48 @@ BUGS = {
     ),
     "a put skips the changes of entries": Bug(
         "cell-entries", "promises: a holder reads", MemoryEngine, "put", ", changes)", ", changes[:1])"
+    ),
+    "a barrier opens one party early": Bug(
+        "barrier", "rounds: short", barrier, "_parties", "return list(found.values())",
+        "return [*found.values(), []]",
+    ),
+    "a party that times out does not shut out a slow opener": Bug(
+        "barrier", "rounds: short", barrier.Arrival, "_withdraw",
+        "update(session, self._open, session.runtime.now() + session.patience_s)", "read(session)",
+    ),
+    "a barrier forgets a slow party that is still queued": Bug(
+        "barrier", "rounds: short", barrier.Arrival, "_open", " or id in queued", ""
+    ),
+    "a barrier lets all who wait through": Bug(
+        "barrier", "rounds: too many", barrier.Arrival, "_open", "parties[:size]", "parties"
+    ),
+    "a party that lost its place does not join again": Bug(
+        "barrier", "meetings: stuck", barrier.Arrival, "_look", "if is_queued:", "if True:"
+    ),
+    "a repeated count counts twice": Bug(
+        "latch", "counts: early", latch, "count_down", ' or id in record["done"].split()', ""
+    ),
+    "a reset hides the opening from a slow waiter": Bug(
+        "latch", "counts: missed", latch, "wait", 'record["opened"] > first["opened"]', "False"
+    ),
+    "a worker trusts its look at a number": Bug(
+        "worker-ids", "admission", worker_ids, "acquire", "if await leases.try_acquire(session, claim_state):",
+        "if await session.enter(claim_state, False) and not session.mark_held(claim_state):",
+    ),
+    "a number between two batches is skipped": Bug(
+        "worker-ids", "numbers: skipped", worker_ids, "acquire", "start = end", "start = end + 1"
+    ),
+    "an eviction does not wait for the holder that it asked": Bug(
+        "evictions", "admission", eviction, "ask_to_leave", "{claim.id for one in queues for claim in one.claims}",
+        "set()",
+    ),
+    "an eviction asks nobody": Bug(
+        "evictions", "evictions: ignored", eviction, "ask_to_leave", "claims if timeout_s else ()", "()"
+    ),
+    "every holder obeys an eviction of another": Bug(
+        "evictions", "evictions: another", eviction, "asked_to_leave",
+        "[held[request.leader] for request in requests if request.leader in held]",
+        "[*held.values()] if requests else []",
     ),
     "nobody is ever suspected": Bug(
         "health", "suspicions: dead", Roster, "update", "known.heartbeats.suspect_in_s <= 0", "False"

@@ -45,10 +45,15 @@ SECTIONS = {
             ": Partitions* Share* PartitionLease* PartitionEvent* Participant*",
             ": Assignment* Worker* Preference*",
         ],
-        "Errors": [": HoldfastError AcquireTimeout LeaseLost StaleToken Unavailable OutcomeUnknown Unsupported Misuse"],
+        "Barriers, latches and worker ids": [": Barrier* Latch* WorkerId*"],
+        "Errors": [
+            ": HoldfastError AcquireTimeout RateLimited LeaseLost StaleToken Unavailable OutcomeUnknown",
+            ": Unsupported Misuse",
+        ],
         "asyncio and trio": [
             "aio: connect Client Lock RWLock Lease StickyLease Both Cell OpenCell Election Leadership",
             "aio: Group MemberLease Health Partitions Share PartitionLease RateLimit Once OncePer",
+            "aio: Barrier Latch WorkerId",
         ],
     },
     "placement.md": {

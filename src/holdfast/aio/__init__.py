@@ -12,16 +12,19 @@ from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lock import Lock, RWLock
 from .once import Once, OncePer
+from .parties import Barrier, Latch, WorkerId
 from .partitions import PartitionLease, Partitions, Share
 from .rate_limit import RateLimit
 
 __all__ = [
+    "Barrier",
     "Both",
     "Cell",
     "Client",
     "Election",
     "Group",
     "Health",
+    "Latch",
     "Leadership",
     "Lease",
     "Lock",
@@ -36,6 +39,7 @@ __all__ = [
     "ShardedStore",
     "Share",
     "StickyLease",
+    "WorkerId",
     "connect",
 ]
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 from .._renewer_process import HANG_S, RenewerKind, helper_for
 from .._util.secret_url import hide_variables
 from ..contract import Scope
+from ..core import barrier, latch, rate_limit, worker_ids
 from ..core import cell as cells
 from ..core import election as elections
-from ..core import rate_limit
 from ..core.election import OnUnsure
 from ..core.groups import group as groups
 from ..core.locks import detaching
@@ -30,6 +30,7 @@ from .lease import Lease
 from .lifetime import AsyncClientBase
 from .lock import Lock, RWLock
 from .once import Once, OncePer
+from .parties import Barrier, Latch, WorkerId
 from .partitions import Partitions
 from .rate_limit import RateLimit
 
@@ -180,6 +181,23 @@ class Client(AsyncClientBase):
         """
         ttl_s = lock_options.ttl_of(self.capabilities, ttl_s)
         return Partitions(self, membership.member_turnstile(self.capabilities, name, count, ttl_s), ttl_s)
+
+    def barrier(self, name: str, parties: int, ttl_s: float | None = None) -> Barrier:
+        """Return a barrier for ``parties`` processes. One that dies there counts for at most ``ttl_s`` seconds."""
+        return Barrier(self, barrier.rules(self.capabilities, name, parties, ttl_s))
+
+    def latch(self, name: str, parties: int, ttl_s: float | None = None) -> Latch:
+        """Return a latch that ``parties`` counts open. A death during a count delays others by at most ``ttl_s``."""
+        return Latch(self, latch.rules(self.capabilities, name, parties, ttl_s))
+
+    async def worker_id(
+        self, name: str, count: int = 1024, *, ttl_s: float | None = None, timeout_s: float | None = None
+    ) -> WorkerId:
+        """Acquire the smallest free number from 0 to ``count - 1``, until it is released or the client is closed.
+
+        If all are taken, wait for one. Raises `AcquireTimeout` after ``timeout_s`` seconds.
+        """
+        return await worker_ids.acquire(self.session, WorkerId, name, count, ttl_s, timeout_s)
 
     async def attach(self, text: str) -> Lease:
         """Take over a lease from another process, and return it. ``text`` is what `Lease.detach` returned there.

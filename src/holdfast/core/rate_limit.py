@@ -9,13 +9,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ..contract import Capabilities
-from ..errors import HoldfastError, LeaseLost, Misuse, Unsupported, shown
-from ..model import UNBOUNDED, Turnstile, check_name
+from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, RateLimited, Unsupported, shown
+from ..model import NEVER_S, UNBOUNDED, Turnstile, check_name
 from .claim_state import ClaimState
 from .locks import detaching
 from .locks import lease as leases
 from .locks.options import QUEUE, check_ttl, deadline, timeout_until
 from .session import Session
+
+PREFIX = "semaphore:rate:"
+"""The start of the address of each rate limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,10 @@ class RateLimitRules:
 
     turnstile: Turnstile
     per_s: float
+
+    def __str__(self) -> str:
+        name, calls = self.turnstile.address.removeprefix(PREFIX), self.turnstile.capacity
+        return f"rate limit {name!r} ({calls} in {self.per_s:g} s)"
 
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
@@ -40,7 +47,8 @@ def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimi
             f"allows per period), not {shown(calls)}"
         )
     check_ttl(engine, per_s, "per_s")
-    return RateLimitRules(Turnstile("semaphore", check_name(f"rate:{check_name(name)}"), calls), per_s)
+    stored_name = check_name(f"rate:{check_name(name)}", "rate limit's name, with 'rate:' before it,")
+    return RateLimitRules(Turnstile("semaphore", stored_name, calls), per_s)
 
 
 def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
@@ -48,13 +56,35 @@ def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
 
 
 async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None) -> None:
-    """Wait until the limit allows one more call. Raises `AcquireTimeout` after ``timeout_s``."""
+    """Wait until the limit allows one more call. Raises `RateLimited` after ``timeout_s``."""
     give_up_at = deadline(session.runtime, timeout_s)
     while True:
         permit = _new_permit(session, rules)
-        await leases.acquire(session, permit, QUEUE, timeout_until(session.runtime, give_up_at))
+        try:
+            await leases.acquire(session, permit, QUEUE, timeout_until(session.runtime, give_up_at))
+        except AcquireTimeout:
+            raise await _refusal(session, rules) from None
         if await _keep(session, permit):
             return
+
+
+async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
+    try:
+        after_s = await retry_after_s(session, rules, session.runtime.now() + 1.0)
+    except HoldfastError:
+        after_s = rules.per_s
+    error = RateLimited(f"the {rules} allows no more calls now: try again in {after_s:.1f} s")
+    error.retry_after_s = after_s
+    return error
+
+
+async def retry_after_s(session: Session, rules: RateLimitRules, give_up_at: float = NEVER_S) -> float:
+    """Return when a permit is free for a new caller, if each present waiter takes one as soon as it can."""
+    queue, calls = await session.call(session.engine.look(rules.turnstile), give_up_at), rules.turnstile.capacity
+    ends = sorted((claim.remaining_s for claim in queue.admitted), reverse=True)
+    periods, place = divmod(len(queue.waiting), calls)
+    last = calls - 1 - place
+    return periods * rules.per_s + (max(0.0, ends[last]) if last < len(ends) else 0.0)
 
 
 async def take(session: Session, rules: RateLimitRules) -> bool:

@@ -69,8 +69,8 @@ def other_capacity(turnstile: Turnstile, stored: int) -> Misuse:
     """Return the error for a claim whose capacity differs from the ``stored`` one."""
     return Misuse(
         f"{turnstile.address} is in use with capacity {stored}, and this call asked for {turnstile.capacity}: "
-        "use the same capacity (number of permits) in every client, or wait until nobody holds or waits for "
-        "this lock"
+        "use the same capacity (number of permits or parties) in every client, or wait until nobody holds or "
+        "waits for this lock"
     )
 
 

@@ -16,6 +16,7 @@ Plain Starlette has no ``Depends``, so call ``client(request)`` there.
 from __future__ import annotations
 
 import inspect
+import math
 import sys
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -29,7 +30,7 @@ from starlette.websockets import WebSocket
 
 from .. import aio
 from .._util.secret_url import SecretUrl, hide_variables
-from ..errors import AcquireTimeout, Misuse, Unavailable, Unsupported
+from ..errors import AcquireTimeout, Misuse, RateLimited, Unavailable, Unsupported
 
 # Versions before 0.26 ignore the state that a lifespan function returns.
 if tuple(int(part) for part in starlette.__version__.split(".")[:2]) < (0, 26):
@@ -84,14 +85,13 @@ else:
 
 
 async def _refuse(connection: HTTPConnection, error: Exception) -> JSONResponse | None:
-    """Return the HTTP error response for a request whose handler could not acquire a lock: 409 if
-    the lock is taken, else 503.
-
-    The header ``Retry-After`` asks the client to try again in a second.
-    """
+    """Return 429 for a rate limit, 409 if a lock is taken, and otherwise 503, each with ``Retry-After``."""
     if isinstance(connection, WebSocket):
         await connection.close(1013)  # the code 1013 means "try again later"
         return None
+    if isinstance(error, RateLimited):
+        after_s = max(1, math.ceil(error.retry_after_s))
+        return JSONResponse({"detail": "too many requests"}, 429, {"Retry-After": str(after_s)})
     busy = isinstance(error, AcquireTimeout)
     detail = "another request holds the lock" if busy else "locks are not available"
     return JSONResponse({"detail": detail}, 409 if busy else 503, {"Retry-After": "1"})

@@ -11,16 +11,19 @@ from .lease import Lease, StickyLease
 from .lifetime import whoami
 from .lock import Lock, RWLock
 from .once import Once, OncePer
+from .parties import Barrier, Latch, WorkerId
 from .partitions import PartitionLease, Partitions, Share
 from .rate_limit import RateLimit
 
 __all__ = [
+    "Barrier",
     "Both",
     "Cell",
     "Client",
     "Election",
     "Group",
     "Health",
+    "Latch",
     "Leadership",
     "Lease",
     "Lock",
@@ -34,6 +37,7 @@ __all__ = [
     "RateLimit",
     "Share",
     "StickyLease",
+    "WorkerId",
     "connect",
     "whoami",
 ]

@@ -21,7 +21,7 @@ class RateLimit:
         """Wait until the rate limit allows one more call, and count that call against the limit. Callers are
         served in order of arrival.
 
-        Raises `AcquireTimeout` after ``timeout_s`` seconds; by default there is no timeout.
+        Raises `RateLimited` after ``timeout_s`` seconds; by default there is no timeout.
         """
         drive(rate_limit.wait(self._client.session, self._rules, timeout_s))
 
@@ -30,6 +30,10 @@ class RateLimit:
         call counts towards the limit.
         """
         return drive(rate_limit.take(self._client.session, self._rules))
+
+    def retry_after_s(self) -> float:
+        """Return in how many seconds the limit allows a call, unless others come first. This counts no call."""
+        return drive(rate_limit.retry_after_s(self._client.session, self._rules))
 
     def __repr__(self) -> str:
         return f"<RateLimit {self._rules.turnstile.name}: {self._rules.turnstile.capacity} in {self._rules.per_s:g} s>"

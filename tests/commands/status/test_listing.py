@@ -112,3 +112,22 @@ def test_reported_loads_are_shown_for_members_and_partitions(
     assert [row[3:] for row in rows if row[1:2] == ["web"]] == [["4,800"], ["12.2"], []]
     (orders,) = document(view, True)["partitions"]
     assert [one["load"] for one in orders["members"] + orders["places"]] == [4812.25, 4800, 12.25, None]
+
+
+def test_rate_limits_get_a_row_each_and_push_no_lock_out(hf: FakeClient, capsys: pytest.CaptureFixture[str]) -> None:
+    for number in range(30):
+        assert hf.rate_limit(f"customer:{number}", 100).take()
+    for _ in range(40):
+        assert hf.rate_limit("partner", 40).take()
+    with hf.semaphore("zoo", 2):
+        status.print_overview(drive(gather(hf.session, most=20)), (), 20, "")
+        lines = [line.split() for line in out(capsys).splitlines()]
+        assert [line[1] for line in lines if "holds" in line] == ["zoo"]
+        assert lines[lines.index(["rate", "limits"]) + 2] == ["partner", "40", "40", "0"]
+        assert " ".join(lines[-1]) == "… and 21 more rate limits (--all lists them)"
+        assert len(lines) < 20
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(status, "PAGE", 10)
+            status.print_overview(*status.in_pages(hf.session, ""), None, "")
+        everything = out(capsys)
+        assert (everything.count("customer:"), everything.count("partner")) == (30, 1)

@@ -15,7 +15,7 @@ from rich.text import Text
 
 from ..._util.numbers import count
 from ...model import ClaimView, Snapshot
-from ..status.listing import NONE, LockTotals
+from ..status.listing import NONE, LockTotals, is_rate_limit
 from ..status.members import ALIVE, MemberStatus
 from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview
 from ..status.partitions import MemberPartitions, PartitionsStatus, PartitionStatus
@@ -40,6 +40,8 @@ FAILOVERS = 5
 MANY = 1000
 """If this many locks are left out, a hint says how to filter them by name."""
 
+RATE_COLUMNS = ("name", "calls", "limit", "waiting")
+
 
 class StatusTables:
     """The tables for a terminal of ``width`` characters, with at most ``rows`` rows each, or all if that is None."""
@@ -53,11 +55,13 @@ class StatusTables:
     def sections(self, view: Overview) -> Iterator[RenderableType]:
         """Yield each section that is not empty, with its title."""
         last = view.failovers[:FAILOVERS]
+        locks, rates = _apart(view.locks)
         for title, is_present, part in (
             ("elections", view.elections, self.elections(view.elections)),
             ("groups", view.groups, self.groups(view.groups)),
             ("partitions", view.partitions, self.partitions(view.partitions)),
-            ("locks", view.locks, self.locks(view.locks, view.unseen)),
+            ("locks", locks, self.locks(locks, view.unseen)),
+            ("rate limits", rates, self.rate_limits(rates, view.unseen.rate_limits)),
             ("last failovers", last, self.failovers(last)),
         ):
             if is_present:
@@ -126,17 +130,23 @@ class StatusTables:
         waited_for, _ = self._bounded([one for one in busiest_first if one.waiting])
         yield from (Text(waits(one)) for one in waited_for)
 
-    def more_locks(self, locks: Sequence[Snapshot]) -> Iterator[str]:
-        """Yield the same as `locks` in plain lines, which is much faster than a table of ``rich``."""
-        rows: list[tuple[str, ...]] = [self._claim_columns]
-        rows += [self._cells(one, claim) for one in locks for claim in one.claims]
-        widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
-        for row in rows:
-            yield "  " + "  ".join(map(set_cell_size, row, widths)).rstrip()
+    def rate_limits(self, rates: Sequence[Snapshot], unseen: int) -> Iterator[RenderableType]:
+        table = self._table(*RATE_COLUMNS, right=RATE_COLUMNS[1:])
+        shown, rest = self._bounded(sorted(rates, key=lambda one: -len(one.claims) / one.capacity))
+        for one in shown:
+            table.add_row(*_rate_cells(one))
+        yield fitted(table, self.width)
+        yield from _more(rest + unseen, "rate limit")
+
+    def more_locks(self, page: Sequence[Snapshot]) -> Iterator[str]:
+        """Yield the same as `locks` and `rate_limits` in plain lines, which is much faster than tables of ``rich``."""
+        locks, rates = _apart(page)
+        yield from _plain(self._claim_columns, [self._cells(one, claim) for one in locks for claim in one.claims])
         yield from ("  " + waits(one) for one in locks if one.waiting)
+        yield from _plain(("rate limit", *RATE_COLUMNS[1:]), [_rate_cells(one) for one in rates])
 
     def _cells(self, one: Snapshot, claim: ClaimView) -> tuple[str, ...]:
-        state = "holds" if claim.admitted else "waits"
+        state = "holds" if claim.admitted and one.kind != "barrier" else "waits"
         cells = one.kind, printable(one.name), printable(claim.owner), state, span(claim.age_s)
         return (*cells, *[span(claim.remaining_s)] * self.wide, str(claim.token))
 
@@ -173,6 +183,24 @@ class StatusTables:
 
 def indented(part: RenderableType) -> RenderableType:
     return Padding(part, (0, 0, 0, 2), expand=False)
+
+
+def _apart(found: Sequence[Snapshot]) -> tuple[list[Snapshot], list[Snapshot]]:
+    """Return the locks, and the rate limits."""
+    return [one for one in found if not is_rate_limit(one)], [one for one in found if is_rate_limit(one)]
+
+
+def _rate_cells(one: Snapshot) -> tuple[str, ...]:
+    return printable(one.name.partition(":")[2]), *(
+        f"{n:,}" for n in (len(one.admitted), one.capacity, len(one.waiting))
+    )
+
+
+def _plain(columns: tuple[str, ...], rows: list[tuple[str, ...]]) -> Iterator[str]:
+    rows = [columns, *rows] if rows else []
+    widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  " + "  ".join(map(set_cell_size, row, widths)).rstrip()
 
 
 def _participants(election: ElectionStatus) -> list[MemberStatus]:

@@ -8,19 +8,24 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from ...core.partitions.membership import partition_turnstile
+from ...core.rate_limit import PREFIX
 from ...core.session import Session
-from ...model import NEVER_S, Listed, Turnstile, is_named
+from ...model import NEVER_S, Listed, Snapshot, Turnstile, is_named
 
 FLEET = ("election", "group", "partitions", "partition")
 """The kinds that are always listed in full. All others count as locks, whose number the caller can limit."""
 
+MOST_RATE_LIMITS = 10
+"""How many rate limits a limited listing has. They do not count as locks."""
+
 
 class LockTotals(NamedTuple):
-    """The number of locks, of clients that hold locks, and of clients that wait."""
+    """The numbers of locks, of their holders and waiters, and of rate limits."""
 
     locks: int = 0
     admitted: int = 0
     waiting: int = 0
+    rate_limits: int = 0
 
 
 NONE = LockTotals()
@@ -33,7 +38,7 @@ class FoundTurnstiles:
     fleet: Sequence[Turnstile]
     """Those of the kinds in `FLEET`, sorted by ``kind:name``."""
     locks: Sequence[Listed]
-    """The locks, those with the most waiters first. Their number may be limited."""
+    """The locks, those with the most waiters first, and then the rate limits. Their number may be limited."""
     unlisted: LockTotals
     """The totals of the locks that were left out."""
 
@@ -60,7 +65,9 @@ async def find(
         totals = _added(totals, others, 1)
         locks += others
         if most is not None:
-            locks = heapq.nsmallest(most, locks, key=_busiest_first)
+            rates = [one for one in locks if is_rate_limit(one.turnstile)]
+            locks = heapq.nsmallest(most, (one for one in locks if not is_rate_limit(one.turnstile)), _busiest_first)
+            locks += heapq.nsmallest(min(most, MOST_RATE_LIMITS), rates, _busiest_first)
         if not page.next:
             break
         start = page.next
@@ -74,14 +81,23 @@ def give_up_at(session: Session, patience_s: float | None) -> float:
     return NEVER_S if patience_s is None else session.runtime.now() + patience_s
 
 
-def _busiest_first(one: Listed) -> tuple[int, str]:
-    return -one.waiting, one.turnstile.address
+def is_rate_limit(one: Turnstile | Snapshot) -> bool:
+    return f"{one.kind}:{one.name}".startswith(PREFIX)
 
 
-def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals:
-    for _, admitted, waiting in locks:
-        totals = LockTotals(totals.locks + sign, totals.admitted + sign * admitted, totals.waiting + sign * waiting)
-    return totals
+def _busiest_first(one: Listed) -> tuple[bool, int, float, str]:
+    is_rate = is_rate_limit(one.turnstile)
+    return is_rate, -one.waiting, -one.admitted / one.turnstile.capacity if is_rate else 0, one.turnstile.address
+
+
+def _added(totals: LockTotals, listed: Iterable[Listed], sign: int) -> LockTotals:
+    locks, holders, waiters, rate_limits = totals
+    for turnstile, admitted, waiting in listed:
+        if is_rate_limit(turnstile):
+            rate_limits += sign
+        else:
+            locks, holders, waiters = locks + sign, holders + sign * admitted, waiters + sign * waiting
+    return LockTotals(locks, holders, waiters, rate_limits)
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:

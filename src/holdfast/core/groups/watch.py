@@ -78,6 +78,7 @@ class Watch(Generic[T]):
         runtime = self._session.runtime
         last_error: HoldfastError | None = None
         while not self._ended:
+            is_last = runtime.now() >= until  # even if signals keep coming
             try:
                 found = await self.look()
             except HoldfastError as error:
@@ -96,7 +97,7 @@ class Watch(Generic[T]):
                 if not self._was_read or found != self._last:
                     self._was_read, self._last = True, found
                     return (found,)
-            if not await self._wait(min(until, self.look_at)) and runtime.now() >= until:
+            if (not await self._wait(min(until, self.look_at)) and runtime.now() >= until) or is_last:
                 if last_error is not None:
                     raise last_error
                 return None

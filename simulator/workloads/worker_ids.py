@@ -1,0 +1,83 @@
+"""A workload in which tasks take the smallest free worker id."""
+
+from __future__ import annotations
+
+from holdfast.aio import WorkerId
+from holdfast.core import worker_ids
+from holdfast.core.locks import lease as leases
+from holdfast.errors import AcquireTimeout, HoldfastError
+from holdfast.lab.checkers import Verdict, admission, progress, tokens
+from holdfast.lab.history import Event
+from holdfast.model import NEVER_S
+
+from ..checks import peace
+from ..checks.agreement import check_acquired, settle_s
+from ..checks.calls import calls_of
+from ..host import Exposed, Host, Interrupted
+from ..plan import Plan
+from .base import Workload, do_work, release_lease
+
+
+def count_of(plan: Plan) -> int:
+    return (2, 3, 20)[plan.seed % 3]
+
+
+class WorkerIds(Workload):
+    """Tasks take a number, keep it for a while, and give it back. In some runs there are too few numbers."""
+
+    protocol = "worker-ids"
+    round_s = 0.5
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        return plan.but(constants=(*plan.constants, ("core.worker_ids.FIRST_LOOKS", 1))) if plan.seed % 2 else plan
+
+    async def round(self, host: Host) -> bool:
+        plan, id = host.plan, host.new_id()
+        timeout_s = None if host.random.random() < 0.7 else plan.ttl_s * host.random.random()
+        host.note("call", id=id, op="take", key="x")
+        try:
+            with Exposed(host):
+                lease = await worker_ids.acquire(host.session, WorkerId, "x", count_of(plan), host.ttl_s(), timeout_s)
+        except AcquireTimeout:
+            host.note("refused", id=id, number=count_of(plan), disturbed_until=host.environment.disturbed_until)
+            return False
+        except (HoldfastError, Interrupted):
+            host.note("unknown", id=id)
+            return False
+        claim_state, key = leases.claim_state_of(host.session, lease), f"worker:x/{lease.number}"
+        check_acquired(host, claim_state)
+        host.note("done", id=id, number=lease.number, disturbed_until=host.environment.disturbed_until)
+        host.note("ask", key=key, id=id, weight=1)
+        held = host.own(id, key, claim_state, lease)
+        await do_work(host)
+        was_held = await release_lease(host, held)
+        host.note("gave_back", id=id)
+        return was_held
+
+    def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
+        verdicts = [progress.check(events), tokens.check(events)]
+        if plan.tame:
+            verdicts += [admission.check(events), check_smallest(plan, events)]
+        return [*verdicts, peace.check(events)] if peace.is_peaceful(plan) else verdicts
+
+
+def check_smallest(plan: Plan, events: list[Event]) -> Verdict:
+    """Check that each number which an undisturbed call skipped was another task's at some time during the call."""
+    verdict, calls = Verdict("numbers"), calls_of(events)
+    gave_back = {event["id"]: event["at"] for event in events if event["what"] == "gave_back"}
+    for call in calls:
+        if "number" not in call.end or call.end["disturbed_until"] + settle_s(plan) > call.began:
+            continue
+        verdict.checked += 1
+        others = [one for one in calls if one.began <= call.ended and one is not call]
+        if any(one.outcome in ("killed", "unknown") and one.ended >= call.began for one in others):
+            continue
+        taken = {
+            one.end["number"]
+            for one in others
+            if one.outcome == "done" and gave_back.get(one.begin["id"], NEVER_S) >= call.began
+        }
+        if free := sorted(set(range(call.end["number"])) - taken):
+            verdict.add("skipped", f"{call.begin['who']} skipped the free numbers {free}", *call)
+    return verdict

@@ -1,0 +1,174 @@
+"""Barriers. A party that waits is a claim in a group, so a dead one stops counting when its lease ends.
+
+Whoever sees enough parties opens the round, by writing their arrivals' ids to a record. That write alone decides who
+has passed, so nobody has to stay until the others have noticed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import NamedTuple
+
+from ..contract import Capabilities
+from ..errors import AcquireTimeout, HoldfastError, LeaseLost, OutcomeUnknown, Unsupported, shown
+from ..model import NEVER_S, ClaimView, Turnstile, check_name
+from .groups import group as groups
+from .groups.watch import Watch
+from .guarded_record import GuardedRecord, Record, check_count, short_id
+from .locks.options import deadline, ttl_of
+from .session import Session
+
+REMEMBERED = 128
+"""The record has the rounds of about this many arrivals, at least two rounds, and each arrival that is still queued."""
+
+OPENING_S = 0.25
+"""How often the parties of a full round look whether somebody has opened it."""
+
+
+class BarrierRules(NamedTuple):
+    """The queue of a barrier, whose capacity is the number of parties, and its record."""
+
+    turnstile: Turnstile
+    record: GuardedRecord
+
+
+def rules(engine: Capabilities, name: str, parties: int, ttl_s: float | None) -> BarrierRules:
+    """Validate the settings of a barrier, and return them."""
+    if not (engine.groups and engine.cells):
+        raise Unsupported(f"the {engine.engine} engine has no barriers; use a latch, or another engine")
+    turnstile = Turnstile("barrier", check_name(name), check_count("parties", parties, 1000), announces=True)
+    record = GuardedRecord(Turnstile("rounds", name, 1), ttl_of(engine, ttl_s), {"round": 0, "passed": {}})
+    return BarrierRules(turnstile, record)
+
+
+def _id_of(claim: ClaimView) -> str:
+    return claim.payload.decode().partition(" ")[0]
+
+
+class Arrival:
+    """One party's wait for one round. It keeps its id when it has to join the queue again."""
+
+    def __init__(self, session: Session, rules: BarrierRules, party: str | None) -> None:
+        self._session, (self._turnstile, self._record) = session, rules
+        self._id = short_id(session.new_id())
+        self._payload = f"{self._id} {'' if party is None else check_name(party, 'party')}".encode()
+        self._watch = Watch(session, self._turnstile, self._look)
+        self._claim_state = groups.new_member(
+            session, self._turnstile, self._payload, self._record.ttl_s, self._watch.mailbox
+        )
+        self._kept_rounds = max(2, REMEMBERED // self._turnstile.capacity)
+        self._missed_round = 0  # the last round that is known to have opened without this arrival
+        self._was_away = False  # whether it has been out of the queue since then
+        self._others: list[list[ClaimView]] = []
+
+    async def wait(self, timeout_s: float | None) -> int:
+        """Wait until a round opens with this arrival, and return the number of that round."""
+        session, watch = self._session, self._watch
+        until = deadline(session.runtime, timeout_s)
+        self._missed_round = (await self._record.read(session))["round"]
+        try:
+            await groups.join(session, self._claim_state)
+            while (news := await watch.next_change(until)) is not None:
+                if news[0]:
+                    return news[0]
+            return await self._withdraw()
+        except HoldfastError:
+            await session.undo(self._claim_state, 0.0)
+            raise
+        finally:
+            try:
+                if not self._claim_state.ended:
+                    await session.undo(self._claim_state)
+            finally:
+                await watch.stop()
+
+    async def _leave(self) -> None:
+        """Make sure that the engine has removed the claim, and refuses delayed copies of it."""
+        session, claim_state = self._session, self._claim_state
+        self._was_away = True
+        await session.undo(claim_state, 0.0)
+        if claim_state.first_sent is not None or claim_state.unknown:
+            await session.call(session.engine.leave(self._turnstile, claim_state.claim.id, True))
+
+    async def _claims(self) -> tuple[ClaimView, ...]:
+        return (await self._session.call(self._session.engine.look(self._turnstile))).claims
+
+    async def _look(self) -> tuple[int, float]:
+        """Open a round if it is full. Return the round of this arrival, or 0, and when to look again."""
+        session = self._session
+        while True:
+            record = await self._record.read(session)
+            if self._id in record["passed"]:
+                return record["passed"][self._id], NEVER_S
+            claims = await self._claims()
+            is_queued = not self._claim_state.ended and any(one.id == self._claim_state.claim.id for one in claims)
+            self._was_away |= not is_queued
+            self._note_missed(record)
+            if is_queued:
+                break
+            await self._leave()
+            self._claim_state = groups.new_member(
+                session, self._turnstile, self._payload, self._record.ttl_s, self._watch.mailbox
+            )
+            await groups.join(session, self._claim_state)
+        self._was_away = False
+        self._others = _parties(claims, record)
+        if len(self._others) < self._turnstile.capacity:
+            return 0, NEVER_S
+        with contextlib.suppress(AcquireTimeout):  # another party is opening the round
+            record = await self._record.update(session, self._open, session.runtime.now())
+        return record["passed"].get(self._id, 0), OPENING_S
+
+    def _note_missed(self, record: Record) -> None:
+        """Note that ``record`` lacks this arrival. Raises `LeaseLost` if it may have forgotten it."""
+        if self._was_away and record["round"] - self._missed_round > self._kept_rounds:
+            raise LeaseLost(
+                f"this party lost its place at {self._turnstile.address}, and too many rounds have opened since to "
+                "tell whether it was in one; raise ttl_s"
+            )
+        self._missed_round = record["round"]
+
+    async def _open(self, record: Record) -> Record:
+        """Return the changes that open the next round, if it is full."""
+        claims, size, number = await self._claims(), self._turnstile.capacity, record["round"] + 1
+        parties = _parties(claims, record)
+        if len(parties) < size:
+            return {}
+        queued = set(map(_id_of, claims))
+        kept = {id: old for id, old in record["passed"].items() if old > number - self._kept_rounds or id in queued}
+        return {"round": number, "passed": kept | {_id_of(one): number for party in parties[:size] for one in party}}
+
+    async def _withdraw(self) -> int:
+        """Leave, and return the round if one opened with this arrival meanwhile. Otherwise none ever will."""
+        session, address = self._session, self._turnstile.address
+        await self._leave()
+        try:
+            # An update shuts out each party that has seen the claim, but not yet written the round.
+            record = await self._record.update(session, self._open, session.runtime.now() + session.patience_s)
+        except AcquireTimeout:
+            record = await self._record.read(session)
+            if self._id not in record["passed"]:
+                raise OutcomeUnknown(
+                    f"the time is up at {address}, but a party that does not answer may still open it with this one"
+                ) from None
+        if self._id in record["passed"]:
+            return int(record["passed"][self._id])
+        self._note_missed(record)
+        names = ", ".join(_name_of(party[0]) or party[0].owner for party in self._others)
+        raise AcquireTimeout(
+            f"{address} did not open in time, and this party has left; {len(self._others)} of "
+            f"{self._turnstile.capacity} were there: {shown(names)}"
+        )
+
+
+def _name_of(claim: ClaimView) -> str:
+    return claim.payload.decode().partition(" ")[2]
+
+
+def _parties(claims: tuple[ClaimView, ...], record: Record) -> list[list[ClaimView]]:
+    """Return the claims of each party that has not passed. A restarted party has two, which must pass together."""
+    found: dict[str, list[ClaimView]] = {}
+    for claim in claims:
+        if _id_of(claim) not in record["passed"]:
+            found.setdefault(_name_of(claim) or _id_of(claim), []).append(claim)
+    return list(found.values())

@@ -1,0 +1,79 @@
+"""A JSON record in a cell that is named after a lock. Any client changes it, by holding that lock for a moment."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
+
+from ..errors import AcquireTimeout, LeaseLost, Misuse, StaleToken, other_layout, shown
+from ..model import NEVER_S, Turnstile
+from . import cell as cells
+from .locks import lease as leases
+from .locks.options import QUEUE, timeout_until
+from .session import Session
+
+LAYOUT = 1
+
+Record = dict[str, Any]
+
+
+def check_count(option: str, count: int, most: int) -> int:
+    if type(count) is not int or not 1 <= count <= most:
+        raise Misuse(f"{option} must be a whole number from 1 to {most}, not {shown(count)}")
+    return count
+
+
+def short_id(name: str) -> str:
+    """Return 12 characters that stand for a name in a record."""
+    return base64.b64encode(hashlib.blake2b(name.encode(), digest_size=9).digest()).decode()
+
+
+class GuardedRecord(NamedTuple):
+    """A record, its lock, and the fields that it has before its first change."""
+
+    lock: Turnstile
+    ttl_s: float
+    defaults: Record
+
+    def _load(self, value: bytes | None) -> Record:
+        record = {"layout": LAYOUT, **self.defaults, **json.loads(value or b"{}")}
+        if record["layout"] != LAYOUT:
+            raise other_layout(self.lock.address, record["layout"], LAYOUT)
+        return record
+
+    async def read(self, session: Session) -> Record:
+        return self._load((await cells.read(session, self.lock.address, ())).value)
+
+    async def update(
+        self, session: Session, changes: Callable[[Record], Awaitable[Record]], give_up_at: float = NEVER_S
+    ) -> Record:
+        """Store the fields that ``changes`` returns, and return the new record. No earlier update lands after this.
+
+        ``changes`` is called again if the lock was lost, even if its result was stored. Raises `AcquireTimeout` if the
+        lock is taken until ``give_up_at``.
+        """
+        runtime = session.runtime
+        while True:
+            claim_state = session.new_claim_state(self.lock, 1, self.ttl_s)
+            try:
+                await leases.acquire(session, claim_state, QUEUE, timeout_until(runtime, give_up_at))
+                opening = await cells.open_cell(session, self.lock.address, claim_state)
+                record = self._load(opening.value)
+                if fields := await changes(record):
+                    record |= fields
+                    await cells.put(session, opening, json.dumps(record).encode(), ())
+                return record
+            except (StaleToken, LeaseLost) as error:
+                session.refuse_closed()
+                if runtime.now() >= give_up_at:
+                    raise AcquireTimeout(f"{self.lock.address} was not free in time") from error
+            finally:
+                if not claim_state.ended:
+                    await session.undo(claim_state)
+            await runtime.sleep(0.1 * runtime.random())
+
+    async def drop(self, session: Session) -> bool:
+        return await session.call(session.engine.drop(self.lock.address))

@@ -1,0 +1,97 @@
+"""Latches. A record has the parties that have counted down, so a count outlives its process and is made only once.
+
+The record also counts the openings and resets, which tell a slow caller that its round is over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from ..contract import Capabilities
+from ..errors import AcquireTimeout, Misuse
+from ..model import NEVER_S, Turnstile, check_name
+from .cell import check_cell
+from .groups.watch import Watch
+from .guarded_record import GuardedRecord, Record, check_count, short_id
+from .locks.options import deadline, ttl_of
+from .session import Session
+
+POLL_S = 0.5
+"""How often a waiter looks on an engine that announces no changes."""
+
+
+class LatchRules(NamedTuple):
+    """The record of a latch, and how many parties open it."""
+
+    record: GuardedRecord
+    parties: int
+
+    def left(self, record: Record) -> int:
+        """Return how many parties are missing. Raises `Misuse` if the others expect another number."""
+        if record["done"] and record["parties"] != self.parties:
+            raise Misuse(
+                f"{self.record.lock.address} is in use with parties={record['parties']}, not {self.parties}: pass the "
+                "same number in every process, or reset() it"
+            )
+        return self.parties - len(record["done"].split())
+
+
+def rules(engine: Capabilities, name: str, parties: int, ttl_s: float | None) -> LatchRules:
+    """Validate the settings of a latch, and return them."""
+    lock = Turnstile("latch", check_cell(engine, name), 1, announces=engine.groups)
+    record = GuardedRecord(lock, ttl_of(engine, ttl_s), {"done": "", "opened": 0, "resets": 0})
+    return LatchRules(record, check_count("parties", parties, min(10_000, engine.max_value_bytes // 14)))
+
+
+def _in_one_round(changes: Callable[[Record], Record]) -> Callable[[Record], Awaitable[Record]]:
+    """Keep an update that is repeated, after its write may have landed, from changing the next round too."""
+    first: Record = {}
+
+    async def guarded(record: Record) -> Record:
+        return changes(record) if first.setdefault("resets", record["resets"]) == record["resets"] else {}
+
+    return guarded
+
+
+async def count_down(session: Session, rules: LatchRules, party: str) -> int:
+    """Count a party unless it has been counted, and return how many are missing."""
+    id = short_id(check_name(party, "party"))
+
+    def counted(record: Record) -> Record:
+        left = rules.left(record)
+        if not left or id in record["done"].split():
+            return {}
+        return {"done": f"{record['done']} {id}", "parties": rules.parties, "opened": record["opened"] + (left == 1)}
+
+    return rules.left(await rules.record.update(session, _in_one_round(counted)))
+
+
+async def reset(session: Session, rules: LatchRules) -> None:
+    await rules.record.update(session, _in_one_round(lambda record: {"done": "", "resets": record["resets"] + 1}))
+
+
+async def remaining(session: Session, rules: LatchRules) -> int:
+    return rules.left(await rules.record.read(session))
+
+
+async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> None:
+    """Wait until the latch is open, or has been since this call began."""
+    until, lock = deadline(session.runtime, timeout_s), rules.record.lock
+    first = await rules.record.read(session)
+
+    async def look() -> tuple[int, float]:
+        record = await rules.record.read(session)
+        return 0 if record["opened"] > first["opened"] else rules.left(record), NEVER_S if lock.announces else POLL_S
+
+    left, watch = rules.left(first), Watch(session, lock, look)
+    try:
+        while left:
+            news = await watch.next_change(until)
+            left = (news or await look())[0]  # the last signal may have been lost
+            if left and news is None:
+                raise AcquireTimeout(
+                    f"{lock.address} did not open in time: {left} of {rules.parties} parties have not counted down"
+                )
+    finally:
+        await watch.stop()

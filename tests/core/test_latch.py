@@ -1,0 +1,62 @@
+"""Latches, in virtual time. The simulator's workload `latch` adds faults at random moments."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from holdfast import AcquireTimeout, Misuse, StaleToken
+from holdfast.core import cell as cells
+from tests.support.apis import Api, go
+
+
+def test_a_name_counts_once_and_the_latch_stays_open_until_it_is_reset(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        latch = hf.latch("l", 2)
+        assert [await go(latch.count_down("a")) for _ in range(2)] == [1, 1]
+        with pytest.raises(AcquireTimeout, match="1 of 2 parties have not counted down"):
+            await go(latch.wait(0))
+        assert [await go(latch.count_down(name)) for name in "bc"] == [0, 0]
+        await go(hf.other().latch("l", 2).wait(0))
+        with pytest.raises(Misuse, match="parties=2, not 3"):
+            await go(hf.latch("l", 3).count_down("d"))
+        await go(hf.latch("l", 3).reset())
+        assert await go(hf.latch("l", 3).count_down("a")) == 2
+        assert [await go(latch.drop()), await go(latch.drop()), await go(latch.remaining())] == [True, False, 2]
+
+    api.run(scenario)
+
+
+def test_a_slow_waiter_sees_that_the_latch_was_open_before_its_reset() -> None:
+    async def scenario(hf: Any) -> None:
+        slow = hf.other()
+        waiting = asyncio.create_task(slow.latch("l", 1).wait(1000))
+        await hf.clock.advance(0)
+        slow.session.watchers.clear()  # it hears nothing until its next poll
+        await hf.latch("l", 1).count_down("a")
+        await hf.latch("l", 1).reset()
+        await hf.clock.advance(1001)
+        await waiting
+
+    Api("aio").run(scenario)
+
+
+def test_a_count_whose_reply_was_lost_is_not_repeated_in_the_next_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(hf: Any) -> None:
+        latch, put, resets = hf.latch("l", 1), cells.put, list[Any]()
+
+        async def overtaken(*args: Any) -> None:
+            await put(*args)
+            monkeypatch.undo()
+            resets.append(asyncio.create_task(hf.other().latch("l", 1).reset()))
+            await hf.clock.advance(0)
+            raise StaleToken("the reply was lost, and the second attempt was refused")
+
+        monkeypatch.setattr(cells, "put", overtaken)
+        await latch.count_down("a")
+        await resets[0]
+        assert await latch.remaining() == 1
+
+    Api("aio").run(scenario)
