@@ -57,6 +57,8 @@ WITHOUT_IO = {
         "rate_limit",
         "barrier",
         "latch",
+        "once",
+        "once_per",
     },
     "RWLock": {"read", "write"},
     "Lock": {"__call__"},
