@@ -156,7 +156,7 @@ class FakeTasks(AsyncioRuntime):
 
     random = staticmethod(lambda: 0.5)
 
-    def wall(self) -> float:  # type: ignore[override]
+    def wall(self) -> float:
         return wall() + self.now() - START_S
 
     def mailbox(self) -> FakeTaskMailbox:

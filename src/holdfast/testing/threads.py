@@ -247,7 +247,7 @@ class FakeThreads(ThreadRuntime):
 
     random = staticmethod(lambda: 0.5)
 
-    def wall(self) -> float:  # type: ignore[override]
+    def wall(self) -> float:
         return wall() + self.now() - START_S
 
     def mailbox(self) -> FakeThreadMailbox:  # type: ignore[override]
