@@ -472,8 +472,7 @@ def test_foreign_words_to_acquire_do_as_well(api: Api, words: dict[str, Any], ou
 
 TARGETS: list[tuple[Any, dict[str, Any], type[HoldfastError], str]] = [
     ("oracle://localhost", {}, Misuse, "no engine is called 'oracle'"),
-    ("postgresql+psycopg2://localhost/x", {}, Misuse, "write postgresql:// here"),
-    ("sqlite+aiosqlite:///x", {}, Misuse, "write sqlite:// here"),
+    ("sqlite+aiosqlite:///x", {}, Misuse, "no absolute path"),
     ("localhost:6379", {}, Misuse, "not a URL"),
     (7, {}, Misuse, "a URL"),
     ("memory://", {"scope": "galaxy"}, Misuse, "scope"),

@@ -78,13 +78,12 @@ def test_uhashring_s_ketama_is_ours_but_for_roundings_and_a_port() -> None:
     assert differ(memcached, suffix=":11211") == 0
 
 
-def test_nothing_here_places_as_uhashring_s_own_ring_or_pymemcache_s_do() -> None:
+def test_the_presets_agree_with_the_installed_uhashring_and_pymemcache() -> None:
     nodes = ["a", "b", "c"]
     others = [
         pytest.importorskip("uhashring").HashRing(nodes),
         pytest.importorskip("pymemcache.client.rendezvous").RendezvousHash(list(nodes)),
     ]
-    for name in placement.ALGORITHMS:
-        ours = placement.make(name, nodes)
-        for other in others:
-            assert sum(other.get_node(str(key)) != ours.get_node(key) for key in range(1000)) > 500
+    keys = [f"{prefix}{number}" for prefix in ("", "a-", "ключ") for number in range(300)]
+    for other, ours in zip(others, (placement.UhashRing(nodes), placement.PymemcacheRendezvous(nodes)), strict=True):
+        assert ours.locate(keys) == [other.get_node(key) for key in keys]

@@ -74,7 +74,7 @@ def test_a_member_of_an_enum_is_the_key_that_it_holds() -> None:
 
 @pytest.mark.parametrize("key", [None, True, 1.0, ("a",), ["a"], bytearray(b"a"), memoryview(b"a"), object()])
 def test_a_key_of_another_type_is_refused(key: Any) -> None:
-    with pytest.raises(Misuse, match="must be str, bytes or int"):
+    with pytest.raises(Misuse, match="must be str, bytes, int or UUID"):
         hash_key(key)
 
 

@@ -65,8 +65,12 @@ def assert_no_two_texts_overlap(svg: str) -> None:
             assert apart, f"{text!r} lies over {text2!r}"
 
 
+DRAWN_ALIKE = ("uhashring", "pymemcache", "kafka", "redis-cluster")
+"""These are drawn as nginx and rendezvous are, but take long to sample."""
+
+
 @pytest.mark.parametrize("n", [1, 3, 10, 40])
-@pytest.mark.parametrize("algorithm", ALGORITHMS)
+@pytest.mark.parametrize("algorithm", [name for name in ALGORITHMS if name not in DRAWN_ALIKE])
 def test_every_node_is_named_and_no_text_lies_over_another(algorithm: str, n: int) -> None:
     placement = make(algorithm, fleet(n))
     svg = picture(placement)

@@ -12,7 +12,9 @@ import sys
 import sysconfig
 import threading
 import traceback
+import uuid
 from collections import Counter
+from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
@@ -25,22 +27,39 @@ import holdfast
 from holdfast import placement
 from holdfast.errors import Misuse, Unsupported
 from holdfast.placement import ALGORITHMS, Node, Placement, from_dict, make
+from holdfast.placement.plan import Plan
 from tests.support.seeds import scaled
 
 GOLDEN = json.loads((Path(__file__).parent / "placement_golden.json").read_text())
 FLEET = [f"cache-{number}.example:11211" for number in range(12)]
-SMALL: dict[str, dict[str, Any]] = {"ring": {"points": 12}, "maglev": {"table_size": 251}, "anchor": {"capacity": 16}}
+SMALL: dict[str, dict[str, Any]] = {
+    "ring": {"points": 12},
+    "maglev": {"table_size": 251},
+    "anchor": {"capacity": 16},
+    "uhashring": {"points": 12},
+}
 """Quick to build, so that hypothesis builds many."""
 EVEN: dict[str, dict[str, Any]] = {"ring": {"points": 2000}, "anchor": {"capacity": 64}}
-UNEVEN = {"ring": 0.12, "multiprobe": 0.25, "ketama": 0.4, "envoy-ring": 0.4}
+UNEVEN = {"ring": 0.12, "multiprobe": 0.25, "ketama": 0.4, "envoy-ring": 0.4, "nginx": 0.25, "uhashring": 0.25}
 """How far shares may be from the ideal, sampling aside: points on a circle are where they are."""
 
-every = pytest.mark.parametrize("algorithm", ALGORITHMS)
-weighted = pytest.mark.parametrize("algorithm", [name for name, kind in ALGORITHMS.items() if kind.weighted])
-unweighted = pytest.mark.parametrize("algorithm", [name for name, kind in ALGORITHMS.items() if not kind.weighted])
-minimal = pytest.mark.parametrize("algorithm", [name for name, kind in ALGORITHMS.items() if kind.minimal])
-labelled = pytest.mark.parametrize("algorithm", [name for name, kind in ALGORITHMS.items() if not kind.minimal])
-unordered = pytest.mark.parametrize("algorithm", [name for name, kind in ALGORITHMS.items() if not kind.ordered])
+
+def those(wanted: Callable[[type[Placement]], bool]) -> pytest.MarkDecorator:
+    """Run a test for some algorithms. The presets that hash in Python are slow."""
+    cases = [
+        pytest.param(name, marks=[pytest.mark.slow] if kind.__module__.endswith(".foreign") else [])
+        for name, kind in ALGORITHMS.items()
+        if wanted(kind)
+    ]
+    return pytest.mark.parametrize("algorithm", cases)
+
+
+every = those(lambda kind: True)
+weighted = those(lambda kind: kind.weighted)
+unweighted = those(lambda kind: not kind.weighted)
+minimal = those(lambda kind: kind.minimal)
+labelled = those(lambda kind: not kind.minimal)
+unordered = those(lambda kind: not kind.ordered)
 
 names = st.sampled_from(["s1", "s1:1", "s1:11", "s11", "1", "10.0.0.1:80", "two words", "é", "\x00", "-0"])
 zones = st.sampled_from([None, None, "eu", "us"])
@@ -111,8 +130,29 @@ def test_each_is_made_by_name_and_as_a_class(algorithm: str) -> None:
     assert getattr(placement, kind.__name__) is kind
     assert type(make(algorithm, FLEET)) is kind
     assert make(algorithm, FLEET).fingerprint() == kind(FLEET).fingerprint()
-    if algorithm not in ("ketama", "envoy-ring"):
+    if not kind.__module__.endswith((".presets", ".foreign")):
         assert getattr(holdfast, kind.__name__) is kind
+
+
+@every
+def test_a_uuid_is_the_same_key_as_its_text(algorithm: str) -> None:
+    keys = [uuid.UUID(int=number << 70) for number in range(20)]
+    old, new = small(algorithm, ["a", "b"]), small(algorithm, ["a", "b", "c"])
+    assert new.locate(keys) == new.locate(map(str, keys)) == [new.get_nodes(key, 2)[0] for key in keys]
+    plan = Plan.from_dict(json.loads(json.dumps(old.plan(new, keys=keys).to_dict())))
+    assert [plan.covers(key) for key in keys] == [old.get_node(key) != new.get_node(key) for key in keys]
+
+
+def test_allow_fewer_returns_the_nodes_that_are_left() -> None:
+    ring = make("ring", ["a", "b", "c"])
+    order = ring.get_nodes("key", 3)
+    for down in range(4):
+        assert ring.get_nodes("key", 2, exclude=order[:down], allow_fewer=True) == order[down : down + 2]
+    assert make("ring").get_nodes("key", 3, allow_fewer=True) == []
+    with pytest.raises(Misuse, match="allow_fewer=True"):
+        ring.get_nodes("key", 3, exclude=["a"])
+    with pytest.raises(Misuse, match="n must be"):
+        ring.get_nodes("key", 0, allow_fewer=True)
 
 
 # Movement.
@@ -143,7 +183,7 @@ def test_a_removed_node_gives_its_keys_to_all_others_and_nothing_else_moves(algo
     assert moved.total() == Counter(before.locate(keys))[gone]
     assert close(moved.total() / len(keys), 1 / 12, len(keys), UNEVEN.get(algorithm, 0))
     for name in after.nodes:
-        slack = 0.5 if algorithm in ("ring", "multiprobe") else 0
+        slack = 0.5 if algorithm in ("ring", "multiprobe", "nginx", "uhashring") else 0
         assert close(moved[gone, name] / moved.total(), 1 / 11, moved.total(), slack)
 
 
@@ -163,6 +203,9 @@ def test_a_weight_change_moves_the_difference_to_or_from_that_node(algorithm: st
 
 @labelled
 def test_what_is_labelled_not_minimal_does_move_keys_between_nodes_that_stay(algorithm: str) -> None:
+    if not ALGORITHMS[algorithm].weighted:
+        assert any("new" not in pair for pair in moves(make(algorithm, FLEET), make(algorithm, [*FLEET, "new"]), FEW))
+        return
     before = make(algorithm, dict.fromkeys(FLEET, 2.0))
     after = before.copy()
     after.set_weight(FLEET[5], 5.0)
@@ -588,6 +631,9 @@ def test_an_unknown_algorithm_is_told_the_known_ones() -> None:
         ("anchor", "capacity", [0, 1 << 25, True]),
         ("ketama", "points", [0, 120, None]),
         ("ketama", "hash", ["xxh64", "sha1"]),
+        ("ketama", "hash_tag", ["{", "{}}", "«»", None]),
+        ("ketama", "named", ["yes", 1]),
+        ("nginx", "hash", ["md5"]),
         ("envoy-ring", "min_size", [0, 1 << 24, "1"]),
         ("envoy-ring", "max_size", [1, 1.5]),
         ("envoy-ring", "hash", ["md5"]),

@@ -350,7 +350,7 @@ def test_keys_are_streamed() -> None:
 
 # Other algorithms.
 
-OTHERS = sorted(set(ALGORITHMS) - {"ring"})
+OTHERS = sorted(name for name, kind in ALGORITHMS.items() if not issubclass(kind, HashRing))
 
 
 @pytest.mark.parametrize("algorithm", OTHERS)
@@ -463,7 +463,7 @@ def test_a_plan_needs_nodes_on_both_sides_and_no_more_copies_than_there_are_node
             ring.plan(ring, replicas=bad)  # type: ignore[arg-type]
     with pytest.raises(Misuse, match="keys must be a collection"):
         ring.plan(ring, keys="user:7")
-    with pytest.raises(Misuse, match="a key must be str, bytes or int"):
+    with pytest.raises(Misuse, match="a key must be str, bytes, int or UUID"):
         ring.plan(HashRing(["c"]), keys=[None])  # type: ignore[list-item]
 
 

@@ -62,7 +62,8 @@ SECTIONS = {
             ": Node HashRing Rendezvous Jump Maglev MultiProbe Anchor Choose BoundedLoads ConsistentHash",
         ],
         "Compatible with other programs": [
-            "placement: ketama_libmemcached ketama_twemproxy envoy_ring_hash envoy_maglev Ketama EnvoyRing"
+            "placement: ketama_libmemcached ketama_twemproxy envoy_ring_hash envoy_maglev Ketama EnvoyRing",
+            "placement: NginxRing UhashRing PymemcacheRendezvous KafkaPartitioner RedisSlots",
         ],
         "Functions": ["placement: ALGORITHMS make from_dict hash_key kernel", "placement.nodes_file: load"],
         "Plans": [": Plan* Step* RangeStep* KeyStep*"],

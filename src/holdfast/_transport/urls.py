@@ -1,12 +1,33 @@
-"""What the URLs of all engines have in common: hosts, ports and options, and the decoder for document stores."""
+"""What the URLs of all engines have in common: aliases, hosts, ports, options, and the document stores' decoder."""
 
 from __future__ import annotations
 
+import os
 import re
+import sys
 from collections.abc import Collection
 from urllib.parse import parse_qsl, quote, unquote
 
+from .._util.messages import get_logger
+from .._util.secret_url import SecretUrl
 from ..errors import Misuse, shown
+
+ALIASES = {
+    "valkey": "redis",
+    "valkeys": "rediss",
+    "postgres": "postgresql",
+    "postgis": "postgresql",
+    "mariadb": "mysql",
+}
+DRIVERS = {
+    "postgresql": ("psycopg", "psycopg_async", "psycopg2", "psycopg2cffi", "asyncpg", "pg8000"),
+    "mysql": ("pymysql", "mysqldb", "mysqlconnector", "mariadbconnector", "aiomysql", "asyncmy"),
+    "sqlite": ("pysqlite", "aiosqlite"),
+}
+"""SQLAlchemy's drivers. They say how the application connects, and holdfast uses its own."""
+
+ONLY_SERVICE = "*"
+"""In a Sentinel URL, this stands for the one service that the Sentinels watch."""
 
 _NO_HOST = re.compile(r"[\s&=;,#?@/]")
 
@@ -108,3 +129,79 @@ class StoreUrl:
         if written and option in self.options:
             raise Misuse(f"this URL names its {option} twice: leave out the path or {option}=")
         return self.options.get(option, written)
+
+
+def resolve_aliases(url: str) -> str:
+    """Return ``url`` with the scheme and the options that holdfast's engines read. An unknown scheme stays as it is.
+
+    Raises `Misuse` for a SQLite URL of SQLAlchemy without an absolute path.
+    """
+    written, mark, rest = url.partition("://")
+    if not mark:
+        return url
+    if written == "sentinel":
+        return resolve_aliases(_from_celery_sentinels(rest))
+    address, _, query = rest.partition("?")
+    scheme = re.sub(r"^(db|sqla)\+", "", written)  # Celery's prefixes for a URL of SQLAlchemy
+    kind, plus, driver = scheme.partition("+")
+    kind, options = ALIASES.get(kind, kind), query
+    if driver in DRIVERS.get(kind, ()) or (scheme != written and kind in DRIVERS and not plus):
+        if kind == "sqlite" and not re.match(r"/(/|\w:)", address):
+            raise Misuse(
+                f"this {written}:// URL has no absolute path, so processes in other folders would not share the "
+                "locks: write sqlite:////path/to/file.db"
+            )
+        scheme, options = kind, options.replace("+", "%20")  # libpq does not read + as a space
+    else:
+        scheme = kind + plus + driver
+    if scheme == "redis+socket":
+        scheme, options = "unix", re.sub(r"\bvirtual_host=", "db=", options)
+    elif kind == "rediss":
+        options = re.sub(r"(?<=\bssl_cert_reqs=)CERT_(\w+)", lambda found: found[1].lower(), options)
+    elif scheme == "mysql":
+        options = _without("charset", options)  # holdfast stores only ASCII
+    elif scheme == "postgresql" and driver == "asyncpg":
+        options = re.sub(r"(^|&)ssl=(?!true)", r"\1sslmode=", _without("prepared_statement_cache_size", options))
+    if (scheme, options) == (written, query):
+        return url
+    return SecretUrl(f"{scheme}://{address}{'?' if options else ''}{options}")
+
+
+def scheme_of(url: str) -> str:
+    """Return the scheme of ``url``, with aliases resolved."""
+    return resolve_aliases(url).partition("://")[0]
+
+
+def warn_if_relative(path: str) -> None:
+    """Log a warning if the ``path`` after ``sqlite://`` was probably meant to be relative, as in SQLAlchemy."""
+    top = path[1:].partition("/")[0]
+    is_odd = top in (".", "..") or not os.path.isdir(f"/{top}") or _is_another_file(path)
+    if top and is_odd and sys.platform != "win32":
+        get_logger("holdfast.engine").warning(
+            "sqlite://%s means the file %s, and not one in the current folder as it does to SQLAlchemy: write four "
+            "slashes and the absolute path", path, path,
+        )  # fmt: skip
+
+
+def _is_another_file(path: str) -> bool:
+    return os.path.isfile(path[1:]) and not (os.path.exists(path) and os.path.samefile(path, path[1:]))
+
+
+def _without(option: str, query: str) -> str:
+    return "&".join(pair for pair in query.split("&") if pair.partition("=")[0] != option)
+
+
+def _from_celery_sentinels(rest: str) -> str:
+    """Join Celery's ``sentinel://host;sentinel://host`` into one URL. The first login and database count, as there."""
+    parts = [part.partition("?") for part in re.split(r";\s*sentinel://", rest.rstrip(";"))]
+    servers = [address.partition("/") for address, _, _ in parts]
+    hosts = ",".join([servers[0][0], *(server.rpartition("@")[2] for server, _, _ in servers[1:])])
+    query = "&".join(options for _, _, options in parts if options)
+    services = set(re.findall(r"(?:^|&)master_name=([^&]+)", query)) or {ONLY_SERVICE}
+    if len(services) > 1 or any("@" in path for _, _, path in servers) or "@" in query:
+        raise Misuse(
+            "this URL is not valid: write sentinel://:password@host:port/0;sentinel://… with at most one master_name, "
+            "and any / ? @ in a password as %2F %3F %40"
+        )
+    url = f"redis+sentinel://{hosts}/{services.pop()}/{servers[0][2]}?{_without('master_name', query)}"
+    return SecretUrl(url.removesuffix("?"))

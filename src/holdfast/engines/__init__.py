@@ -9,6 +9,7 @@ import importlib
 import os
 from typing import Any, cast
 
+from .._transport.urls import resolve_aliases
 from .._util import exits
 from .._util.messages import get_logger
 from .._util.secret_url import SecretUrl, hide_variables
@@ -17,14 +18,12 @@ from ..contract import Engine, Scope
 from ..errors import Misuse, Unsupported, shown
 from ..model import check_name
 
-REDIS_SCHEMES = ("redis", "rediss", "valkey", "valkeys")
-REDIS_DEPLOYMENTS = ("", "+sentinel", "+cluster")
+REDIS_SCHEMES = ("unix", *(kind + how for kind in ("redis", "rediss") for how in ("", "+sentinel", "+cluster")))
+QUORUM_SCHEMES = ("redis+quorum", "rediss+quorum")
 ZOOKEEPER_SCHEMES = ("zookeeper", "zookeepers")
 ETCD_SCHEMES = ("etcd", "etcds")
-POSTGRES_SCHEMES = ("postgresql", "postgres")
 STORES = {
     "mysql": "mysql.MySqlStore",
-    "mariadb": "mysql.MySqlStore",
     "kubernetes": "kubernetes.KubernetesStore",
     "mongodb": "mongodb.MongoStore",
     "mongodb+srv": "mongodb.MongoStore",
@@ -33,9 +32,7 @@ STORES = {
     "consul": "consul.ConsulStore",
     "consuls": "consul.ConsulStore",
 }
-"""Maps a URL scheme, such as "s3", to the class in `document.stores` that talks to that database. The
-class is called with the URL.
-"""
+"""The class in `document.stores` for each scheme. It is called with the URL."""
 
 KNOWN_URLS = (
     "memory:// sqlite:///path redis:// rediss:// valkey:// valkeys:// unix:// redis+sentinel:// redis+cluster:// "
@@ -150,6 +147,7 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
             f"connect() takes a URL ({KNOWN_URLS}), a Redis client, a KazooClient, a psycopg pool, a function that "
             f"opens psycopg connections, or a DocumentStore such as MongoStore(client), not {type(target).__name__}"
         )
+    target = resolve_aliases(target)
     scheme, mark, rest = target.partition("://")
     if not mark:
         raise Misuse(f"{SecretUrl(target)!r} is not a URL; known kinds of URL: {KNOWN_URLS}")
@@ -159,33 +157,25 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
         return shared(rest, namespace)
     if scheme == "sqlite":
         return cast(Engine, _load("sqlite").SqliteEngine.from_url(target, namespace))
-    kind, plus, deployment = scheme.partition("+")
-    if scheme == "unix" or (kind in REDIS_SCHEMES and plus + deployment in REDIS_DEPLOYMENTS):
+    if scheme in REDIS_SCHEMES:
         return cast(Engine, _load("redis").RedisEngine(target, namespace))
-    if deployment == "quorum" and kind in REDIS_SCHEMES:
+    if scheme in QUORUM_SCHEMES:
         return cast(Engine, _load("quorum").QuorumEngine(target, namespace))
     if scheme in ZOOKEEPER_SCHEMES:
         return cast(Engine, _load("zookeeper").ZooKeeperEngine(target, namespace))
     if scheme in ETCD_SCHEMES:
         return cast(Engine, _load("etcd").EtcdEngine(target, namespace))
-    if scheme in POSTGRES_SCHEMES:
+    if scheme == "postgresql":
         return cast(Engine, _load("postgres").PostgresEngine(target, namespace))
     if scheme in STORES:
         module, _, store = STORES[scheme].partition(".")
         made = getattr(_load(module, f"document.stores.{module}"), store)(target)
         return cast(Engine, _load("document").DocumentEngine(made, namespace))
-    if plus and kind in ("sqlite", "mysql", "mariadb", *POSTGRES_SCHEMES):
-        raise Misuse(
-            f"the URL scheme {shown(scheme)} is for SQLAlchemy; holdfast takes no driver name in a URL: write "
-            f"{kind}:// here"
-        )
     raise Misuse(f"unknown URL scheme: no engine is called {shown(scheme)}; known: {KNOWN_URLS}")
 
 
 def _load(engine: str, module: str = "") -> Any:
-    """Import the module for the engine named ``engine``, such as "redis". Raise `Unsupported` if its
-    client library is not installed.
-    """
+    """Import an engine's module. Raises `Unsupported` if its client library is not installed."""
     try:
         return importlib.import_module(f".{module or f'{engine}.engine'}", __name__)
     except ModuleNotFoundError as error:

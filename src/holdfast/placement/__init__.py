@@ -6,6 +6,7 @@ from .anchor import Anchor
 from .base import Placement
 from .bounded import BoundedLoads
 from .choose import Choose
+from .foreign import KafkaPartitioner, NginxRing, PymemcacheRendezvous, RedisSlots, UhashRing
 from .jump import Jump
 from .maglev import Maglev
 from .multiprobe import MultiProbe
@@ -29,12 +30,17 @@ __all__ = [
     "EnvoyRing",
     "HashRing",
     "Jump",
+    "KafkaPartitioner",
     "Ketama",
     "Maglev",
     "MultiProbe",
+    "NginxRing",
     "Node",
     "Placement",
+    "PymemcacheRendezvous",
+    "RedisSlots",
     "Rendezvous",
+    "UhashRing",
     "envoy_maglev",
     "envoy_ring_hash",
     "from_dict",

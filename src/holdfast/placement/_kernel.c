@@ -3,7 +3,6 @@
  *
  * These terms are used here and in the headers:
  *
- *   placement  an object that assigns keys to nodes, such as a hash ring
  *   place      the 64-bit hash of a key
  *   slot       the index of a node in the placement's tuple of node names; a slot may be empty
  *   finder     the core of an algorithm: it maps a key's hash to a slot
@@ -344,8 +343,7 @@ kernel_xxh64(PyObject *self, PyObject *args)
     return PyLong_FromUnsignedLongLong(hash);
 }
 
-/* points_of(raw, start, stop): return the ring positions of a node's virtual nodes with numbers in range(start, stop).
- * Each position is the hash of the node's name `raw`, followed by the number as four little-endian bytes. */
+/* points_of(raw, start, stop): as in `_kernel.py`. */
 static PyObject *
 kernel_points_of(PyObject *self, PyObject *args)
 {

@@ -177,10 +177,7 @@ class Lookup:
         return [names[slot] for slot in self._slots(table, keys)]  # type: ignore[misc]
 
     def locate_slots(self, keys: Iterable[Key]) -> memoryview:
-        """Return the index of the node to which consistent hashing assigns each of the ``keys``.
-
-        The result is a buffer of unsigned 32-bit integers, which numpy can use without copying.
-        """
+        """Return the slot of each key's node, as unsigned 32-bit integers that numpy can use without copying."""
         from array import array
 
         return memoryview(array("I", self._slots(self._table, keys)))

@@ -1,5 +1,4 @@
-/* Definitions shared by all parts of the C extension: its module state, the base type Finder, and reading arrays of
- * integers from Python. The comment at the top of _kernel.c explains the terms. */
+/* The module state, the base type Finder, and reading arrays of integers. */
 
 #ifndef HOLDFAST_KERNEL_BASE_H
 #define HOLDFAST_KERNEL_BASE_H
@@ -50,8 +49,7 @@ free_object(PyObject *op)
     Py_DECREF(type);
 }
 
-/* The base type of all finders. A finder is immutable, and maps a key's hash (`place`) to the index of a node (its
- * slot). `find` is NULL if the finder is written in Python. */
+/* The base type of all finders, which are immutable. `find` is NULL if the finder is written in Python. */
 typedef struct Finder {
     PyObject_HEAD
     uint32_t (*find)(const struct Finder *self, uint64_t place);

@@ -125,8 +125,7 @@ entries_find(const Finder *self, uint64_t place)
     return native->narrow[place % native->count];
 }
 
-/* Look up a key by multi-probe hashing. The key is hashed to `count` positions on the ring, called probes. The point
- * that follows a probe most closely wins. In a tie, the earlier probe wins. */
+/* Look up a key with `count` probes, by the rules in `multiprobe.py`. */
 static uint32_t
 nearest_find(const Finder *self, uint64_t place)
 {

@@ -1,5 +1,4 @@
-/* The consistent hash ring. It is a sorted array of 64-bit positions, called points. Each point has an owner, which is
- * the slot of a node. A key belongs to the owner of the first point at or after the key's hash. */
+/* The ring: a sorted array of points, each with the slot of its owner. */
 
 #ifndef HOLDFAST_KERNEL_RING_H
 #define HOLDFAST_KERNEL_RING_H

@@ -1,5 +1,4 @@
-/* The type Table, an immutable snapshot of a placement such as a hash ring. It has all that a lookup needs: a hash
- * function for keys, a finder that maps the hash to a slot, and the name of the node in each slot. */
+/* The type Table, which has all that a lookup needs. */
 
 #ifndef HOLDFAST_KERNEL_TABLE_H
 #define HOLDFAST_KERNEL_TABLE_H

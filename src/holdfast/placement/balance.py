@@ -19,30 +19,19 @@ SAMPLE = 1 << 16
 
 
 class NodeLoad(NamedTuple):
-    """How much data a node has, and how much it should have by its weight.
-
-    ``share`` is the node's fraction of all data, copies included. ``fair`` is the fraction that matches the node's
-    weight.
-    """
+    """A node's fraction of all data, copies included, and the fraction that matches its weight."""
 
     share: float
     fair: float
 
     @property
     def excess(self) -> float:
-        """The fraction of all data that this node has, divided by the fraction that it should
-        have. 1.1 means 10 % too much.
-        """
+        """The share divided by the fair one: 1.1 means 10 % too much."""
         return self.share / self.fair if self.fair else 0.0
 
 
 class Balance(NamedTuple):
-    """A report of how evenly data is spread over nodes.
-
-    ``loads`` maps each node's name to its share of the data. ``source`` says how the shares were determined: ``exact``
-    if they were calculated, ``sample`` if they were estimated from sample keys, or ``keys`` if they were counted from
-    the user's own keys.
-    """
+    """The load of each node. ``source`` is ``exact``, ``sample``, or ``keys`` if the user's own were counted."""
 
     loads: dict[str, NodeLoad]
     source: str
@@ -55,10 +44,7 @@ class Balance(NamedTuple):
 
 
 def balance(placement: Placement, replicas: int = 1) -> Balance:
-    """Return how evenly data is spread over the nodes if every key has ``replicas`` copies.
-
-    For a hash ring the result is exact. For other algorithms, the result comes from a sample of 65,536 keys.
-    """
+    """Return each node's load with ``replicas`` copies: exactly for a `HashRing`, else from `SAMPLE` keys."""
     placement = placement.copy()
     n = min(replicas, len(placement))
     if isinstance(placement, HashRing):
@@ -79,11 +65,7 @@ def balance(placement: Placement, replicas: int = 1) -> Balance:
 def counted(
     placement: Placement, counts: Mapping[str, int], replicas: int = 1, exclude: Container[str] = ()
 ) -> Balance:
-    """Return a `Balance` that compares how many keys each node has with how many it should have by its weight.
-
-    ``counts`` is the number of keys on each node of ``placement``. ``replicas`` is the number of copies of each key.
-    Nodes named in ``exclude`` are left out.
-    """
+    """Return the `Balance` for ``counts``, the number of keys on each node, without the nodes in ``exclude``."""
     nodes = {name: node for name, node in placement.nodes.items() if name not in exclude}
     return _balance(nodes, min(replicas, len(nodes)), counts, sum(counts.values()), "keys")
 

@@ -55,6 +55,9 @@ class Placement(PlacementView):
         """Return the hash function of this name, or None for the built-in default."""
         return hasher_of(hash)
 
+    def _hasher_for(self, names: tuple[str | None, ...]) -> Hasher | None:
+        return self._hasher
+
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         """Build the finder. ``names`` are by slot, with None where a removed node has left a gap."""
         raise NotImplementedError
@@ -123,6 +126,7 @@ class Placement(PlacementView):
         finder = None
         if nodes:
             finder = self._finder(names, nodes) if old.finder is None else self._next(names, nodes, old, change)
+        # Readers take no lock, so the new table is published by a single assignment.
         self._table = self._state_of(names, nodes, finder)
 
     def _state_of(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], finder: Finder | None) -> Table:
@@ -131,7 +135,7 @@ class Placement(PlacementView):
             # A node without a zone counts as a zone of its own. Its zone is a 2-tuple, so it can never equal
             # the 1-tuple of a named zone.
             zones = {name: ("of its own", name) if node.zone is None else (node.zone,) for name, node in nodes.items()}
-        return Table(finder, names, self._hasher, PlacementState(nodes, zones, Counter(zones.values())))
+        return Table(finder, names, self._hasher_for(names), PlacementState(nodes, zones, Counter(zones.values())))
 
     def plan(self, after: Placement, *, keys: Iterable[Key] | None = None, replicas: int = 1) -> Plan:
         """Return a plan for moving data when the nodes change, as in ``old_ring.plan(new_ring)``.

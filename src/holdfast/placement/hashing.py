@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import hashlib
 import struct
+from binascii import crc32, crc_hqx
 from collections.abc import Callable
 from typing import TypeGuard
+from uuid import UUID
 
 from ..errors import Misuse, Unsupported, shown
 
 DEFAULT_HASH = "xxh64"
 
-Key = str | bytes | int
+Key = str | bytes | int | UUID
 Hasher = Callable[[bytes], int]
 """A hash function: returns a number below 2**64 for some bytes."""
 
+REDIS_SLOTS = 1 << 14
+_WORD = (1 << 32) - 1
 _MASK = (1 << 64) - 1
 _P1 = 0x9E3779B185EBCA87
 _P2 = 0xC2B2AE3D27D4EB4F
@@ -123,7 +127,7 @@ def is_whole(value: object) -> TypeGuard[int]:
 
 
 def key_bytes(key: Key) -> bytes:
-    """Return the bytes of a key that are hashed. Text is encoded in UTF-8, and integers as decimal digits.
+    """Return the bytes of a key that are hashed. Text is encoded in UTF-8; integers and UUIDs count as their text.
 
     So ``1``, ``"1"`` and ``b"1"`` are the same key. Raises `Misuse` for other types, and for text that UTF-8 cannot
     encode, such as the names of some files. Use ``os.fsencode(path)`` for these.
@@ -146,4 +150,88 @@ def key_bytes(key: Key) -> bytes:
                 f"an integer key of {key.bit_length()} bits is too long to convert to decimal digits for hashing: "
                 "pass the key as bytes instead"
             ) from None
-    raise Misuse(f"a key must be str, bytes or int, not {type(key).__name__}: {shown(key)}")
+    if isinstance(key, UUID):  # pyright: ignore[reportUnnecessaryIsInstance]
+        return str(key).encode()
+    raise Misuse(f"a key must be str, bytes, int or UUID, not {type(key).__name__}: {shown(key)}")
+
+
+def md5(data: bytes) -> bytes:
+    return hashlib.md5(data, usedforsecurity=False).digest()
+
+
+def single(value: float) -> float:
+    """Return ``value`` rounded to IEEE single precision."""
+    return float(struct.unpack("<f", struct.pack("<f", value))[0])
+
+
+def tagged(key: bytes, tag: bytes) -> bytes:
+    """Return what stands between the two characters of ``tag`` in ``key``, or the whole key if that is nothing."""
+    inside, closed, _ = key.partition(tag[:1])[2].partition(tag[1:])
+    return inside if inside and closed else key
+
+
+def _fnv(data: bytes) -> int:
+    value = 0x84222325  # the start value of 64-bit FNV-1a, cut to 32 bits
+    for char in struct.unpack(f"{len(data)}b", data):
+        value = ((value ^ char & _WORD) * 0x1B3) & _WORD
+    return value << 32
+
+
+def _one_at_a_time(data: bytes) -> int:
+    value = 0
+    for char in struct.unpack(f"{len(data)}b", data):
+        value = ((value + char) * 1025) & _WORD
+        value ^= value >> 6
+    value = (value * 9) & _WORD
+    value = ((value ^ value >> 11) * 32769) & _WORD
+    return value << 32
+
+
+def _murmur2(data: bytes) -> int:
+    """Return MurmurHash2 with Kafka's seed, without its sign bit."""
+    factor, whole = 0x5BD1E995, len(data) & ~3
+    value = 0x9747B28C ^ len(data)
+    for (word,) in struct.iter_unpack("<I", data[:whole]):
+        word = (word * factor) & _WORD
+        value = (value * factor ^ (word ^ word >> 24) * factor) & _WORD
+    if tail := data[whole:]:
+        value = ((value ^ int.from_bytes(tail, "little")) * factor) & _WORD
+    value = ((value ^ value >> 13) * factor) & _WORD
+    return (value ^ value >> 15) & 0x7FFFFFFF
+
+
+def murmur3(data: bytes) -> int:
+    value, size = 0, len(data)
+    for number, (word,) in enumerate(struct.iter_unpack("<I", data + bytes(-size % 4))):
+        word = (word * 0xCC9E2D51) & _WORD
+        value ^= ((word << 15 | word >> 17) * 0x1B873593) & _WORD
+        if number < size >> 2:
+            value = ((value << 13 | value >> 19) * 5 + 0xE6546B64) & _WORD
+    value ^= size
+    value = ((value ^ value >> 16) * 0x85EBCA6B) & _WORD
+    value = ((value ^ value >> 13) * 0xC2B2AE35) & _WORD
+    return value ^ value >> 16
+
+
+FOREIGN_HASHES: dict[str, Hasher] = {
+    "one_at_a_time": _one_at_a_time,
+    "crc32a": lambda data: crc32(data) << 32,
+    "md5_be": lambda data: int.from_bytes(md5(data)[:8], "big"),
+    "murmur2": _murmur2,
+    "murmur3": murmur3,
+    "crc16": lambda data: crc_hqx(tagged(data, b"{}"), 0) % REDIS_SLOTS,
+}
+"""The hash functions that only presets have. Those for rings fill the upper bits of a 64-bit hash."""
+KETAMA_HASHES: dict[str, Hasher] = {
+    "md5": lambda data: int.from_bytes(md5(data)[:4], "little") << 32,
+    "fnv1a_64": _fnv,
+    "one_at_a_time": _one_at_a_time,
+    "crc32a": FOREIGN_HASHES["crc32a"],
+}
+
+
+def only(own: str, given: str) -> Hasher:
+    """Return the hash function ``own`` of a preset. Raises `Misuse` if another one was ``given``."""
+    if given != own:
+        raise Misuse(f"this algorithm has its own hash function: hash= must be {own}, not {shown(given)}")
+    return FOREIGN_HASHES[own]

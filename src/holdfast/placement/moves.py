@@ -55,8 +55,8 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
 
 
 def _rules(placement: PlacementView) -> dict[str, object]:
-    """Return the settings of a hash ring or similar object as a dict: its algorithm, hash function and options."""
-    options = {option: getattr(placement, option) for option in placement.options}
+    # The ranges of a Redis Cluster describe its nodes, so they may differ.
+    options = {option: getattr(placement, option) for option in placement.options if option != "ranges"}
     return {"algorithm": placement.algorithm, "hash": placement.hash, **options}
 
 

@@ -47,12 +47,7 @@ class ShareBar(NamedTuple):
 
 
 def picture(placement: Placement, shares: Balance | None = None, caption: str = "") -> str:
-    """Return an SVG bar chart of each node's share of the keys. For a hash ring, also draw the ring with
-    each node's ranges of hashes.
-
-    ``placement`` is the hash ring or similar object that assigns keys to nodes. ``shares`` holds the shares to draw; by
-    default they are computed from ``placement``.
-    """
+    """Return an SVG chart of the nodes' ``shares``, which are computed if omitted, and of a `HashRing`'s arcs."""
     placement = placement.copy()
     shares = shares or balance(placement)
     paints = _paints(placement.nodes)

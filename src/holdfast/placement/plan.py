@@ -20,7 +20,7 @@ from typing import Any, cast
 from ..errors import Misuse, shown
 from ..model import check_name
 from ._kernel import hash_key
-from .hashing import Key, hasher_of, is_whole, key_bytes
+from .hashing import FOREIGN_HASHES, Key, hasher_of, is_whole, key_bytes
 from .moves import CIRCLE, Move, RangeMoves, check_pair, fair_copies, key_moves, range_moves
 from .node import Node
 from .view import PlacementView
@@ -32,11 +32,9 @@ KEYS_A_STEP = 1000
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step of a rebalancing plan, which copies data from one node to another.
+    """A step of a plan: it copies data from the node ``source`` to ``target``.
 
-    The data is copied from the node named ``source`` to the one named ``target``. ``drop`` names the node that can
-    delete its copy afterwards, or is None if no copy is deleted. ``number`` is the step's position in the plan,
-    starting at 0.
+    Afterwards the node ``drop`` can delete its copy, unless that is None. ``number`` counts the steps from 0.
     """
 
     number: int
@@ -46,19 +44,13 @@ class Step:
 
     @property
     def size(self) -> int:
-        """The size of this step of a data migration.
-
-        A step copies either a list of keys or a range of hashes. Its size is the number of keys in the list,
-        or the length of the range.
-        """
+        """The number of keys or of hashes that this step copies."""
         raise NotImplementedError
 
 
 @dataclass(frozen=True, slots=True)
 class RangeStep(Step):
-    """One step of a rebalancing plan, which copies all keys with hashes from ``first`` to ``last``
-    (inclusive) to another node.
-    """
+    """A step that copies all keys with hashes from ``first`` to ``last``, inclusive."""
 
     first: int
     last: int
@@ -88,13 +80,9 @@ class Plan:
     """A plan for moving data after nodes were added or removed. `Placement.plan` creates it."""
 
     before: str
-    """A checksum of the old configuration: the nodes and hashing settings before the migration.
-    See `Placement.fingerprint`.
-    """
+    """The `Placement.fingerprint` of the old placement."""
     after: str
-    """A checksum of the new configuration: the nodes and hashing settings after the migration.
-    See `Placement.fingerprint`.
-    """
+    """The `Placement.fingerprint` of the new placement."""
     algorithm: str
     hash: str
     replicas: int
@@ -118,10 +106,7 @@ class Plan:
 
     @property
     def least(self) -> float:
-        """The minimum fraction of all data that has to move to rebalance the nodes after some were added or removed.
-
-        This plan's actual fraction, `moved`, is higher if any node both receives and gives up data.
-        """
+        """The least fraction of all data that has to move. `moved` is higher if a node both gains and loses data."""
         gain: Counter[str] = Counter()
         for step in self.steps:
             gain[step.target] += step.size
@@ -130,9 +115,7 @@ class Plan:
         return self._share(sum(size for size in gain.values() if size > 0))
 
     def shares(self) -> dict[tuple[str, str], float]:
-        """Return, for each ``(source, target)`` pair of nodes, the fraction of all stored data that this plan moves
-        between them. The largest fraction comes first.
-        """
+        """Return the fraction of all data that moves for each ``(source, target)``, the largest first."""
         sizes: Counter[tuple[str, str]] = Counter()
         for step in self.steps:
             sizes[step.source, step.target] += step.size
@@ -150,9 +133,7 @@ class Plan:
         return bool(self.steps_for(key))
 
     def steps_for(self, key: Key) -> tuple[Step, ...]:
-        """Return the steps of this rebalancing plan that copy ``key`` to another node. The result is
-        empty if the key does not move.
-        """
+        """Return the steps that copy ``key``: none if it does not move."""
         if self.keys is not None:
             return self._by_key.get(key_bytes(key), ())
         place = self.place(key)
@@ -163,11 +144,8 @@ class Plan:
         return ranges[start:stop]
 
     def place(self, key: Key) -> int:
-        """Return the hash of ``key``, which is its position on the hash ring.
-
-        Data is moved between nodes in ranges of hashes. Use the result to tell which range contains ``key``.
-        """
-        hasher = hasher_of(self.hash)
+        """Return the hash of ``key``, to tell which step's range contains it."""
+        hasher = FOREIGN_HASHES.get(self.hash) or hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
 
     @cached_property
@@ -183,13 +161,10 @@ class Plan:
         return {key: tuple(steps) for key, steps in found.items()}
 
     def apply(self, move: Callable[[Step], object], *, done: int = 0) -> Iterator[int]:
-        """Carry out this data migration plan by calling ``move`` with each step. After each step,
-        yield how many steps are done.
+        """Call ``move`` with each step while you iterate, and yield after each how many are done.
 
-        The steps run only while you iterate over the result.
-
-        To be able to resume after a crash, save each number ``n`` that is yielded. Then call ``apply(move, done=n)``
-        with the last one. The interrupted step is repeated, so ``move`` must cope with data that was already moved.
+        To resume after a crash, pass the last number as ``done``. The interrupted step is repeated, so ``move`` must
+        cope with data that was already moved.
         """
         if not is_whole(done) or not 0 <= done <= len(self.steps):
             raise Misuse(
@@ -204,10 +179,7 @@ class Plan:
             yield step.number + 1
 
     def to_dict(self) -> dict[str, Any]:
-        """Return this plan for moving data between nodes as a JSON-serializable dictionary, which `from_dict` can read.
-
-        Hashes are written as 16 hexadecimal digits, and keys of type `bytes` as ``{"hex": …}``.
-        """
+        """Return data for JSON that `from_dict` reads. Hashes are 16 hexadecimal digits, and bytes ``{"hex": …}``."""
         return {
             "version": VERSION,
             "algorithm": self.algorithm,
@@ -225,10 +197,7 @@ class Plan:
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Plan:
-        """Restore a plan for moving data between nodes from the dictionary that `to_dict` returned.
-
-        Raises `Misuse` if ``data`` is invalid, or was written by a newer release of holdfast.
-        """
+        """Restore a plan from `to_dict`. Raises `Misuse` if ``data`` is invalid, or from a newer release."""
         if not isinstance(data, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(f"a plan's data must be a mapping, as returned by Plan.to_dict(), not {type(data).__name__}")
         version = data.get("version")
@@ -266,7 +235,8 @@ class Plan:
             raise Misuse(
                 f"cannot load the saved plan for moving keys: the field 'ideal' must be a number, not {shown(ideal)}"
             )
-        hasher_of(texts["hash"])
+        if texts["hash"] not in FOREIGN_HASHES:
+            hasher_of(texts["hash"])
         if keys is None:
             _check_order(cast(tuple[RangeStep, ...], steps))
         return cls(**texts, replicas=replicas, copies=copies, keys=keys, ideal=float(ideal), steps=steps)
@@ -332,7 +302,13 @@ def _step_data(step: Step) -> dict[str, Any]:
     if isinstance(step, RangeStep):
         return {"first": f"{step.first:016x}", "last": f"{step.last:016x}", **ends}
     keys = cast(KeyStep, step).keys
-    return {**ends, "keys": [{"hex": key.hex()} if isinstance(key, bytes) else key for key in keys]}
+    return {**ends, "keys": [_key_data(key) for key in keys]}
+
+
+def _key_data(key: Key) -> object:
+    if isinstance(key, bytes):
+        return {"hex": key.hex()}
+    return key if isinstance(key, str | int) else str(key)
 
 
 def _read_step(number: int, data: Mapping[str, Any], ranges: bool) -> Step:

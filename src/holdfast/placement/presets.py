@@ -6,28 +6,37 @@ nodes. For new systems, `HashRing` is the better choice.
 
 from __future__ import annotations
 
-import hashlib
 import math
 import struct
 from array import array
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
-from typing import ClassVar, cast
+from typing import Any, ClassVar, Self, cast
 
 from ..errors import Misuse, Unsupported, shown
 from ._kernel import Finder, Ring, Table, xxh64
 from .base import Placement
-from .hashing import DEFAULT_HASH, Hasher, is_whole
+from .data import checked_mapping
+from .hashing import DEFAULT_HASH, KETAMA_HASHES, Hasher, is_whole, md5, single, tagged
 from .maglev import Maglev
 from .node import Node
 
 Nodes = Iterable[str] | Mapping[str, float | Node]
 MAX_WEIGHT = (1 << 32) - 1
-_WORD = (1 << 32) - 1
 
 
-class _Circle(Placement):
-    """The base of rings that assign each key to the same node as some other software does."""
+class WholeWeights(Placement):
+    """Base class of the presets whose original takes only whole numbers as weights."""
+
+    def _checked_weight(self, given: object, name: str) -> float:
+        weight = super()._checked_weight(given, name)
+        if not weight.is_integer() or weight > MAX_WEIGHT:
+            raise Misuse(f"the weight of node {name!r} must be a whole number up to {MAX_WEIGHT}, not {shown(weight)}")
+        return weight
+
+
+class _Circle(WholeWeights):
+    """Base class of the rings on which a node's points depend on the other nodes."""
 
     minimal: ClassVar[bool] = False
 
@@ -52,18 +61,16 @@ class _Circle(Placement):
                 seen.add(slot)
                 yield cast(str, table.names[slot])
 
-    def _checked_weight(self, given: object, name: str) -> float:
-        weight = super()._checked_weight(given, name)
-        if not weight.is_integer() or weight > MAX_WEIGHT:
-            raise Misuse(f"the weight of node {name!r} must be a whole number up to {MAX_WEIGHT}, not {shown(weight)}")
-        return weight
-
 
 class Ketama(_Circle):
     """A hash ring that assigns keys exactly as libmemcached and twemproxy do.
 
-    Name the nodes as in the configuration of that software, usually ``host:port``. The default port, 11211, may be left
-    out. ``hash`` is ``md5``, ``fnv1a_64`` or ``one_at_a_time``.
+    Name the nodes as in the configuration of that software, usually ``host:port``. The default port, 11211, is not
+    hashed, unless ``named`` says that the nodes are the names of twemproxy's servers. Then leave that port out for a
+    server that has no name.
+
+    ``hash`` is ``md5``, ``fnv1a_64``, ``one_at_a_time`` or ``crc32a``. With a ``hash_tag`` such as ``"{}"``, only the
+    part of a key between these two characters is hashed.
 
     ``points`` is the number of points on the ring for a node of average weight. It selects one of libmemcached's two
     modes: 160 for the weighted mode, or 100 for the mode without weights.
@@ -72,15 +79,21 @@ class Ketama(_Circle):
     """
 
     algorithm: ClassVar[str] = "ketama"
-    options: ClassVar[tuple[str, ...]] = ("points",)
+    options: ClassVar[tuple[str, ...]] = ("points", "hash_tag", "named")
 
-    def __init__(self, nodes: Nodes = (), *, points: int = 160, hash: str = "md5") -> None:
+    def __init__(
+        self, nodes: Nodes = (), *, points: int = 160, hash: str = "md5", hash_tag: str = "", named: bool = False
+    ) -> None:
+        if type(hash_tag) is not str or len(hash_tag) not in (0, 2) or not hash_tag.isascii():
+            raise Misuse(f"hash_tag must be two ASCII characters, such as '{{}}', not {shown(hash_tag)}")
+        if type(named) is not bool:
+            raise Misuse(f"named must be true or false, not {shown(named)}")
         if points not in (160, 100):
             raise Misuse(
                 f"points must be 160 or 100, not {shown(points)}: ketama puts 160 points per node on the hash "
                 "ring, or 100 in libmemcached's mode without weights"
             )
-        self._count = points
+        self._count, self._hash_tag, self._named = points, hash_tag, named
         super().__init__(nodes, hash=hash)
 
     @property
@@ -88,26 +101,47 @@ class Ketama(_Circle):
         """The number of points that a node of average weight has on the hash ring."""
         return self._count
 
+    @property
+    def hash_tag(self) -> str:
+        """The two characters around the part of a key that is hashed, or ""."""
+        return self._hash_tag
+
+    @property
+    def named(self) -> bool:
+        """Whether a node's name is hashed whole, also if it ends in ``:11211``."""
+        return self._named
+
+    @property
+    def _deciding_options(self) -> tuple[str, ...]:
+        return tuple(option for option in self.options if getattr(self, option))
+
+    def to_dict(self) -> dict[str, Any]:
+        # Unused options are left out, so that releases without them can read the data.
+        return {field: value for field, value in super().to_dict().items() if value or field not in self.options}
+
+    @classmethod
+    def from_dict(cls, data: Mapping[str, Any]) -> Self:
+        return super().from_dict({"hash_tag": "", "named": False, **checked_mapping(data, "a placement's data")})
+
     def _hasher_of(self, hash: str) -> Hasher:
-        if hash not in _KETAMA_HASHES:
-            raise Misuse(
-                f"the hash function (hash=) of ketama must be {' or '.join(_KETAMA_HASHES)}, not {shown(hash)}"
-            )
-        return _KETAMA_HASHES[hash]
+        if hash not in KETAMA_HASHES:
+            raise Misuse(f"the hash function (hash=) of ketama must be {' or '.join(KETAMA_HASHES)}, not {shown(hash)}")
+        hasher, tag = KETAMA_HASHES[hash], self._hash_tag.encode()
+        return (lambda key: hasher(tagged(key, tag))) if tag else hasher
 
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:
         counts = dict(zip(nodes, cast(Iterable[int], self._shares(nodes)), strict=True))
         for slot, name in enumerate(names):
             if name is not None:
-                host = name.removesuffix(":11211")
+                host = name if self._named else name.removesuffix(":11211")
                 for index in range(counts[name]):
                     for point in self._points_from(f"{host}-{index}".encode()):
                         yield point, slot
 
     def _points_from(self, data: bytes) -> list[int]:
         if self._count == 100:
-            return [self._hasher_of(self._hash)(data)]
-        return [point << 32 for point in struct.unpack("<4I", _md5(data))]
+            return [KETAMA_HASHES[self._hash](data)]
+        return [point << 32 for point in struct.unpack("<4I", md5(data))]
 
     def _shares(self, nodes: Mapping[str, Node]) -> list[int]:
         # libmemcached computes with single precision, so do the same here.
@@ -118,11 +152,11 @@ class Ketama(_Circle):
                     "points on the hash ring: remove the weights from the nodes, or use points=160"
                 )
             return [100] * len(nodes)
-        total = _single(sum(node.weight for node in nodes.values()))
+        total = single(sum(node.weight for node in nodes.values()))
         shares: list[int] = []
         for node in nodes.values():
-            part = _single(_single(_single(_single(node.weight) / total) * 160) / 4)
-            shares.append(math.floor(_single(_single(part * len(nodes)) + 1e-10)))
+            part = single(single(single(single(node.weight) / total) * 160) / 4)
+            shares.append(math.floor(single(single(part * len(nodes)) + 1e-10)))
         return shares
 
 
@@ -130,7 +164,7 @@ class EnvoyRing(_Circle):
     """A hash ring that assigns keys exactly as the load-balancing policy ``RING_HASH`` of Envoy does.
 
     Nodes are addresses such as ``10.0.0.1:80``, or host names. List them in the same order as Envoy does, because the
-    order affects how many points (virtual nodes) each gets on the ring. The ring has at least ``min_size`` points, and
+    order affects how many points each gets on the ring. The ring has at least ``min_size`` points, and
     at most about ``max_size``.
     """
 
@@ -152,15 +186,12 @@ class EnvoyRing(_Circle):
 
     @property
     def min_size(self) -> int:
-        """The configured minimum size of the hash ring, as a number of points (virtual nodes)."""
+        """The configured minimum number of points."""
         return self._sizes[0]
 
     @property
     def max_size(self) -> int:
-        """The configured maximum size of the hash ring, as a number of points (virtual nodes).
-
-        The actual ring may be slightly larger, because each node's share is rounded to whole points.
-        """
+        """The configured maximum number of points. Rounding each node's share may add a few."""
         return self._sizes[1]
 
     def _hasher_of(self, hash: str) -> Hasher | None:
@@ -204,13 +235,14 @@ def ketama_libmemcached(nodes: Nodes = (), *, weighted: bool = True) -> Ketama:
     return Ketama(nodes) if weighted else Ketama(nodes, points=100, hash="one_at_a_time")
 
 
-def ketama_twemproxy(nodes: Nodes = (), *, hash: str = "fnv1a_64") -> Ketama:
+def ketama_twemproxy(nodes: Nodes = (), *, hash: str = "fnv1a_64", hash_tag: str = "", named: bool = False) -> Ketama:
     """Return a hash ring that assigns keys exactly as twemproxy does with ``distribution: ketama``.
 
-    ``hash`` is the hash function in twemproxy's configuration: ``fnv1a_64`` or ``md5``. The ring follows twemproxy on
-    x86 processors. On ARM, twemproxy itself may assign keys with non-ASCII characters to other nodes.
+    ``hash`` and ``hash_tag`` are as in its configuration. Pass ``named=True`` if its servers have names: see `Ketama`.
+    The ring follows twemproxy on x86 processors. On ARM, twemproxy may assign keys with non-ASCII characters to other
+    nodes.
     """
-    return Ketama(nodes, hash=hash)
+    return Ketama(nodes, hash=hash, hash_tag=hash_tag, named=named)
 
 
 def envoy_ring_hash(nodes: Nodes = (), *, minimum_ring_size: int = 1024, maximum_ring_size: int = 1 << 23) -> EnvoyRing:
@@ -229,37 +261,3 @@ def envoy_maglev(nodes: Nodes = (), *, table_size: int = 65537) -> Maglev:
     a single header or cookie.
     """
     return Maglev(nodes, table_size=table_size)
-
-
-def _md5(data: bytes) -> bytes:
-    return hashlib.md5(data, usedforsecurity=False).digest()
-
-
-def _ketama_md5(data: bytes) -> int:
-    return int.from_bytes(_md5(data)[:4], "little") << 32
-
-
-def _ketama_fnv(data: bytes) -> int:
-    value = 0x84222325  # the start value of 64-bit FNV-1a, cut to 32 bits
-    for char in struct.unpack(f"{len(data)}b", data):
-        value = ((value ^ char & _WORD) * 0x1B3) & _WORD
-    return value << 32
-
-
-def _one_at_a_time(data: bytes) -> int:
-    value = 0
-    for char in struct.unpack(f"{len(data)}b", data):
-        value = ((value + char) * 1025) & _WORD
-        value ^= value >> 6
-    value = (value * 9) & _WORD
-    value = ((value ^ value >> 11) * 32769) & _WORD
-    return value << 32
-
-
-def _single(value: float) -> float:
-    """Return ``value`` rounded to IEEE single precision."""
-    (rounded,) = struct.unpack("<f", struct.pack("<f", value))
-    return float(rounded)
-
-
-_KETAMA_HASHES: dict[str, Hasher] = {"md5": _ketama_md5, "fnv1a_64": _ketama_fnv, "one_at_a_time": _one_at_a_time}

@@ -10,6 +10,7 @@ from .anchor import Anchor
 from .base import Placement
 from .choose import Choose
 from .data import algorithm_in
+from .foreign import KafkaPartitioner, NginxRing, PymemcacheRendezvous, RedisSlots, UhashRing
 from .jump import Jump
 from .maglev import Maglev
 from .multiprobe import MultiProbe
@@ -19,13 +20,16 @@ from .rendezvous import Rendezvous
 from .ring import HashRing
 
 ALGORITHMS: Mapping[str, type[Placement]] = {
-    made.algorithm: made for made in (HashRing, Rendezvous, Jump, Maglev, MultiProbe, Anchor, Choose, Ketama, EnvoyRing)
-}
+    made.algorithm: made
+    for made in (
+        HashRing, Rendezvous, Jump, Maglev, MultiProbe, Anchor, Choose,
+        Ketama, EnvoyRing, NginxRing, UhashRing, PymemcacheRendezvous, KafkaPartitioner, RedisSlots,
+    )
+}  # fmt: skip
 
 
 def make(algorithm: str, nodes: Iterable[str] | Mapping[str, float | Node] = (), **options: Any) -> Placement:
-    """Create a `Placement`, which assigns keys to ``nodes``, with the algorithm of the given name,
-    such as "ring" or "maglev".
+    """Create a `Placement` over ``nodes`` by the name of its algorithm, such as "ring" or "maglev".
 
     ``options`` may contain ``hash`` and the algorithm's own options. Raises `Misuse` for an unknown algorithm or
     option, and `Unsupported` for features that the algorithm lacks.
@@ -38,9 +42,7 @@ def make(algorithm: str, nodes: Iterable[str] | Mapping[str, float | Node] = (),
 
 
 def from_dict(data: Mapping[str, Any]) -> Placement:
-    """Rebuild a `Placement` (an object that assigns keys to nodes) from the dictionary that its
-    ``to_dict`` method returned.
-    """
+    """Rebuild a `Placement` from what its ``to_dict`` returned."""
     return _algorithm_named(algorithm_in(data)).from_dict(data)
 
 

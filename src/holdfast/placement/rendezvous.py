@@ -35,8 +35,7 @@ class Rendezvous(Placement):
         return (cast(str, table.names[slot]) for slot in self._scores(table).walk(key_hash))
 
     def _shares(self, nodes: Mapping[str, Node]) -> Iterable[object]:
-        # If all nodes have the same weight, keys go to the same nodes whatever that weight is. Normalize it to 1, so
-        # that such equivalent configurations get the same fingerprint.
+        # Equal weights place alike whatever they are, so they get one fingerprint.
         weights = [node.weight for node in nodes.values()]
         if len(set(weights)) <= 1:
             return [1.0] * len(weights)

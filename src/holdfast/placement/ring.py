@@ -78,13 +78,14 @@ class HashRing(Placement):
             )
         owners: dict[int, str] = {}
         for name in sorted(nodes):
-            # If two nodes hash to the same position on the ring, the one whose name sorts first gets it.
+            # Of equal points, the first name wins.
             for point in self._node_points(name, 0, self._share(nodes[name])):
                 owners.setdefault(point, name)
         points = sorted(owners)
         arcs: list[tuple[int, tuple[str, ...]]] = [(point, (owners[point],)) for point in points]
         if n > 1:
-            arcs = [(point, tuple(islice(self._preference(table, point, frozenset()), n))) for point in points]
+            orders = (self._preference(table, self._order(table, point), frozenset()) for point in points)
+            arcs = [(point, tuple(islice(order, n))) for point, order in zip(points, orders, strict=True)]
         return arcs if points[-1] == LAST else [*arcs, (LAST, arcs[0][1])]
 
     @property

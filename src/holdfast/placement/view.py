@@ -16,7 +16,7 @@ from typing import Any, ClassVar, cast
 from ..errors import Misuse, Unsupported, shown
 from ._kernel import Lookup, Table, xxh64
 from .data import VERSION, checked_exclude, node_data
-from .hashing import Key, is_whole
+from .hashing import Key, is_whole, key_bytes
 from .node import Node
 from .scores import Scores, scores_of
 
@@ -54,17 +54,13 @@ class PlacementView(Lookup):
     ordered: ClassVar[bool] = False
     """Whether the order in which nodes were added and removed affects which nodes a key is assigned to."""
     options: ClassVar[tuple[str, ...]] = ()
-    """The names of the constructor arguments that are specific to this algorithm, such as "capacity". An instance has
-    an attribute for each of them.
-    """
+    """The algorithm's own arguments, such as "capacity". Each is also an attribute."""
     history: ClassVar[tuple[str, ...]] = ()
-    """The names of the fields in this algorithm's saved data that record the order in which nodes were added and
-    removed. It is empty if that order does not matter.
-    """
+    """The fields of the saved data that record the order of changes, if that matters."""
 
     _hash: str
 
-    def get_nodes(self, key: Key, n: int, *, exclude: Iterable[str] = ()) -> list[str]:
+    def get_nodes(self, key: Key, n: int, *, exclude: Iterable[str] = (), allow_fewer: bool = False) -> list[str]:
         """Return the ``n`` distinct nodes that store the replicas of ``key``, with the primary first.
 
         Increasing ``n`` only appends nodes to the list. The nodes are spread evenly over as many zones (such as data
@@ -72,6 +68,8 @@ class PlacementView(Lookup):
 
         ``exclude`` names nodes to skip, such as those that are down. Other nodes take their places, and the key's
         remaining nodes stay the same. Unknown names in ``exclude`` are ignored.
+
+        Raises `Misuse` if fewer than ``n`` nodes are left. With ``allow_fewer``, it returns those, perhaps none.
         """
         if not is_whole(n):
             raise Misuse(f"n must be a whole number (how many nodes to return for the key), not {shown(n)}")
@@ -79,6 +77,11 @@ class PlacementView(Lookup):
         state: PlacementState = table.state
         excluded = checked_exclude(exclude) if exclude else frozenset[str]()
         left = len(state.nodes) - sum(name in state.nodes for name in excluded)
+        if allow_fewer and n > left:
+            if not left:
+                key_bytes(key)
+                return []
+            n = left
         if not left:
             raise (
                 Misuse(
@@ -92,27 +95,29 @@ class PlacementView(Lookup):
             without = " that are not excluded" if excluded else ""
             raise Misuse(
                 f"n must be from 1 to {left}, not {shown(n)}: ask for at least one node for the key, and at "
-                f"most the number of nodes{without}, which is {left}"
+                f"most the number of nodes{without}, which is {left}; allow_fewer=True returns as many as there are"
             )
-        return list(islice(self._preference(table, table.hash(key), excluded), n))
+        return list(islice(self._preference(table, self._order_of(table, key), excluded), n))
 
     def iterate_nodes(self, key: Key) -> Iterator[str]:
         """Yield all nodes in the order in which they get copies of ``key``, the primary first."""
         table = self._table
         if table.finder is None:
             raise self._refuse_empty()
-        return self._preference(table, table.hash(key), frozenset())
+        return self._preference(table, self._order_of(table, key), frozenset())
 
     def arcs(self, n: int = 1) -> list[tuple[int, tuple[str, ...]]]:
-        """Return the arcs of the hash ring: the ranges of hash values, each with the ``n`` nodes that store its keys.
+        """Return the ring's ranges in ascending order, as pairs of the last hash and the ``n`` nodes of its keys.
 
-        The result is a list of pairs (last hash of the range, nodes), in ascending order. Algorithms other than hash
-        rings have no such ranges, and raise `Unsupported`.
+        Algorithms other than `HashRing` raise `Unsupported`.
         """
         raise Unsupported(
             f"{type(self).__name__} cannot list the ranges of hashes that each node stores (only HashRing can): to "
             "plan a data migration, list the keys with plan(after, keys=...), or pass them to `holdfast plan` on stdin"
         )
+
+    def _order_of(self, table: Table, key: Key) -> Iterator[str]:
+        return self._order(table, table.hash(key))
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
         # Each key has its own order after its first node, so a failed node's keys spread evenly over the rest.
@@ -130,9 +135,8 @@ class PlacementView(Lookup):
             state.scores = scores_of(table.names, state.nodes)
         return state.scores
 
-    def _preference(self, table: Table, key_hash: int, exclude: frozenset[str]) -> Iterator[str]:
+    def _preference(self, table: Table, order: Iterator[str], exclude: frozenset[str]) -> Iterator[str]:
         state: PlacementState = table.state
-        order = self._order(table, key_hash)
         if state.zones:
             order = _spread(order, state.zones, state.sizes)
         if not exclude:
@@ -152,16 +156,12 @@ class PlacementView(Lookup):
 
     @property
     def nodes(self) -> Mapping[str, Node]:
-        """All nodes with their weights and zones, sorted by name. The mapping is a read-only snapshot, and does
-        not reflect later changes.
-        """
+        """A read-only snapshot of all nodes with their weights and zones, sorted by name."""
         return MappingProxyType(dict(sorted(self._table.state.nodes.items())))
 
     @property
     def slots(self) -> tuple[str | None, ...]:
-        """The names of the nodes, each at the index by which the hashing algorithm refers to it. An index
-        that no node uses holds None.
-        """
+        """The names of the nodes by slot. An empty slot holds None."""
         return self._table.names
 
     @property

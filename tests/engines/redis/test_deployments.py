@@ -76,7 +76,7 @@ def test_tls_is_asked_for_by_the_scheme(scheme: str, asynchronous: bool) -> None
         ("redis+cluster://h1?ssl_cert_reqs=none", "for TLS, write rediss in place of redis"),
         ("redis+cluster://h1?ssl=true", "for TLS, write rediss in place of redis"),
         ("rediss+cluster://h1?ssl=true", "it has no option ssl$"),
-        ("rediss+cluster://h1?ssl_cert_reqs=CERT_NONE", "must be required, optional or none"),
+        ("rediss+cluster://h1?ssl_cert_reqs=CERT_MAYBE", "must be required, optional or none"),
         ("redis://h1?wait_replicas=0", "wait_replicas"),
         ("redis://h1?wait_replicas=1&wait_timeout_s=soon", "wait_timeout_s"),
     ],

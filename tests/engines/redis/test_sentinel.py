@@ -364,3 +364,16 @@ def test_the_doctor_asks_the_replica_as_well_since_it_may_be_the_next_primary(
     assert found["risky", "replicas"] == (f"127.0.0.1:{sentinel_session.primary.port}",)
     assert ("fine", "sentinels") in found
     assert [one.check for one in report.findings if one.check == "failover"]
+
+
+def test_celery_s_url_finds_the_only_service_and_does_not_guess_among_two(patient: SentinelDeployment) -> None:
+    login = patient.url.partition("://")[2].rpartition("@")[0]
+    url = ";".join(f"sentinel://{login}@127.0.0.1:{one.port}/0" for one in patient.sentinels)
+    with holdfast.connect(url) as celery, holdfast.connect(patient.url) as own, celery.lock("a"):
+        assert own.lock("a").try_acquire() is None
+        for sentinel in patient.sentinels:
+            patient.ask(sentinel, "SENTINEL", "MONITOR", "other", "127.0.0.1", patient.primary.port, 2)
+        with holdfast.connect(url) as later, pytest.raises(Misuse, match="master_name"):
+            later.lock("a").try_acquire()
+        with holdfast.connect(f"{url}?master_name={SERVICE}") as named:
+            assert named.lock("a").try_acquire() is None

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import click
 
+from ..._transport.urls import scheme_of
 from ..._util.secret_url import SecretUrl
-from ...engines import POSTGRES_SCHEMES
 from ...errors import Misuse
 from ...placement import Node
 from ...placement.nodes_file import load
@@ -131,11 +131,10 @@ def _measured_locks(
 
 def deployments_of(url: str) -> tuple[str, ...]:
     """Return the deployments that ``url`` may be, the likeliest first. It does not tell, say, whether Redis syncs."""
-    scheme = url.partition(":")[0]
-    kind, _, deployment = scheme.partition("+")
+    kind, _, deployment = scheme_of(url).partition("+")
     if deployment:
         return (deployment,)
-    if kind in POSTGRES_SCHEMES:
+    if kind == "postgresql":
         return "postgres", "postgres-standby"
     alone = kind.removesuffix("s")
     return (

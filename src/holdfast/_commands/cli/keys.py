@@ -39,8 +39,8 @@ def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--algorithm",
             metavar="NAME",
             help=(
-                "The name of the consistent-hashing algorithm that assigns keys to nodes, such as 'ring', "
-                "'rendezvous', 'jump', 'maglev' or 'choose' (a variant of 'jump').  [default: ring]"
+                "Place keys by this algorithm: ring, rendezvous, jump, maglev, choose, …; or as another program does: "
+                "ketama, nginx, uhashring, pymemcache, kafka, redis-cluster.  [default: ring]"
             ),
         ),
     ):

@@ -13,6 +13,7 @@ from typing import Any, cast
 
 import click
 
+from ..._transport.urls import scheme_of
 from ..._util.clock import monotonic
 from ..._util.secret_url import SecretUrl
 from ..._util.text_input import input_lines
@@ -35,7 +36,7 @@ from .verbs import Verb
 WITHIN_S = 30.0
 """The timeout, in seconds, for each store operation during an export, an import or a listing of keys."""
 
-REDIS = ("redis", "rediss", "valkey", "valkeys", "unix")
+REDIS = ("redis", "rediss", "unix")
 """The schemes of URLs from which data can be imported."""
 
 FEW = 10
@@ -165,7 +166,7 @@ def import_(
     """
     if "://" in source or source.startswith(("file:", "env:")):
         url = read_url(source)
-        if url.partition(":")[0] not in REDIS:
+        if scheme_of(url) not in REDIS:
             raise Misuse(
                 f"cannot import from {url!r}: the source must be a file, or a Redis server given as redis://host"
             )

@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 import redis
 
 from ...errors import Misuse, Unsupported, shown
-from ..urls import is_host, parse_options
+from ..urls import is_host, parse_options, resolve_aliases
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,12 +85,12 @@ def target_of(client: Any) -> tuple[bool, RedisTarget]:
 
 def target_at(url: str, asynchronous: bool) -> RedisTarget:
     """Parse the URL of one Redis server, with all options of redis-py. Raises `Misuse` if it is not valid."""
-    scheme, mark, rest = url.partition("://")
+    url = resolve_aliases(url)
+    scheme = url.partition("://")[0]
     _refuse_misread(url)
-    redis_url = scheme.replace("valkey", "redis") + mark + rest
     try:
         module: Any = importlib.import_module("redis.asyncio") if asynchronous else redis
-        target = _target(module.ConnectionPool.from_url(redis_url), None)
+        target = _target(module.ConnectionPool.from_url(url), None)
         target.connection(1.0)  # raises an error if an option is unknown
     except (TypeError, ValueError, redis.RedisError) as error:
         raise Misuse(f"redis-py rejects this {scheme}:// URL: {_describe(error, url)}") from None
@@ -158,7 +158,7 @@ def _describe(error: Exception, url: str) -> str:
         return f"the host or port is not valid; {_ESCAPING_HINT}"
     text = str(error)
     if unknown := re.search(r"unexpected keyword argument '(\w+)'", text):
-        is_for_tls = unknown[1].startswith("ssl") and not url.startswith(("rediss", "valkeys"))
+        is_for_tls = unknown[1].startswith("ssl") and not url.startswith("rediss")
         return f"it has no option {unknown[1]}" + ("; for TLS, write rediss in place of redis" if is_for_tls else "")
     if "Certificate Requirements" in text:
         return "ssl_cert_reqs must be required, optional or none"

@@ -17,7 +17,7 @@ from urllib.parse import unquote
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from ..._transport.urls import is_port, parse_options
+from ..._transport.urls import is_port, parse_options, resolve_aliases
 from ...errors import Misuse, Unsupported, shown
 
 SCHEMA = "holdfast"
@@ -46,7 +46,7 @@ class Postgres:
         self, source: Any, *, schema: str = SCHEMA, listen_url: str | None = None, ends_with_connection: bool = False
     ) -> None:
         if isinstance(source, str):
-            source, options = _split_options(source)
+            source, options = _split_options(resolve_aliases(source))
             schema = options.get("schema", schema)
             listen_url = options.get("listen_url", listen_url)
             ends_with_connection = _parse_bool(options.get("ends_with_connection", str(ends_with_connection)))

@@ -23,7 +23,6 @@ T = TypeVar("T")
 
 log = get_logger("holdfast.quorum")
 
-SCHEMES = {"redis+quorum": "redis", "rediss+quorum": "rediss", "valkey+quorum": "redis", "valkeys+quorum": "rediss"}
 
 GRACE_S = 0.25
 """How long a call waits for more connections once a majority of the nodes is connected."""
@@ -58,7 +57,7 @@ def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
     cut = min((at for at in (rest.find("/"), rest.find("?")) if at >= 0), default=len(rest))
     hosts, tail = rest[:cut].split(","), rest[cut:]
     first, at, _ = hosts[0].rpartition("@")
-    urls = [f"{SCHEMES[scheme]}://{host if '@' in host else first + at + host}{tail}" for host in hosts]
+    urls = [f"{scheme.partition('+')[0]}://{host if '@' in host else first + at + host}{tail}" for host in hosts]
     if len(urls) < 3:
         raise Misuse(
             f"a quorum needs at least 3 nodes, but this URL names {len(urls)}: list them as in "

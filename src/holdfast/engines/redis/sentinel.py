@@ -20,6 +20,7 @@ from ..._transport.operations import run, run_async
 from ..._transport.redis.connections import RedisConnection, SharedRedisConnection, open_connection
 from ..._transport.redis.protocol import ErrorReply, pack, reply_or_error
 from ..._transport.redis.target import RedisTarget
+from ..._transport.urls import ONLY_SERVICE
 from ..._util.clock import monotonic
 from ...contract import Request
 from ...errors import HoldfastError, Misuse, Unavailable
@@ -66,6 +67,8 @@ class PrimarySearch:
 
     def operation(self, known: str = "") -> Generator[ServerQuery, Answer, Any]:
         """Yield queries until the primary is found, and return a connection to it. ``known`` is its last address."""
+        if self._addresses.service == ONLY_SERVICE:
+            self._addresses = self._addresses._replace(service=(yield from self._only_service()))
         addresses = self._addresses
         command = pack("SENTINEL", "GET-MASTER-ADDR-BY-NAME", addresses.service)
         errors: list[str] = []
@@ -106,6 +109,25 @@ class PrimarySearch:
             f"could not find a reachable primary of the Redis service {addresses.service!r} through any "
             f"Sentinel; the errors were: {'; '.join(errors)}"
         )
+
+    def _only_service(self) -> Generator[ServerQuery, Answer, str]:
+        """Return the name of the service that the Sentinels watch. Raises `Misuse` unless there is exactly one."""
+        errors: list[Exception] = []
+        for number, sentinel in enumerate(self._sentinels):
+            reply = yield from self._ask(sentinel, pack("SENTINEL", "MASTERS"), 1 / (len(self._sentinels) - number + 2))
+            if isinstance(reply, Exception):
+                errors.append(reply)
+                continue
+            names = sorted(fields[fields.index(b"name") + 1].decode() for fields in reply)
+            if len(names) == 1:
+                self._sentinels.sort(key=lambda other: other is not sentinel)
+                return str(names[0])
+            error = Misuse(f"the Sentinel at {sentinel.where} watches {names}: add ?master_name=NAME to the URL")
+            if names:
+                raise error
+            errors.append(error)
+        unanswered = Unavailable(f"no Sentinel answers: {'; '.join(map(str, errors))}")
+        raise next((error for error in errors if isinstance(error, Misuse)), unanswered)
 
     def _check(
         self, where: str, witnesses: Sequence[RedisTarget], errors: list[str]

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
+from ..._transport.urls import warn_if_relative
 from ..._util.clock import wall
 from ...contract import Capabilities, Request
 from ...errors import Misuse
@@ -142,6 +143,7 @@ class SqliteEngine:
             rest = unquote(rest)
         if "\0" in rest:
             raise Misuse(f"{url!r}: a path cannot contain a NUL byte")
+        warn_if_relative(rest)
         return cls(rest[1:] if sys.platform == "win32" else "/" + rest.lstrip("/"), namespace)
 
     @property

@@ -9,15 +9,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from ..._transport.urls import parse_options
+from ..._transport.urls import parse_options, resolve_aliases, scheme_of
 from ..._util.secret_url import SecretUrl
-from ...engines import POSTGRES_SCHEMES
 
 Address = tuple[str, int]
 """The host and the port of a server."""
 
-PORTS = {"redis": 6379, "valkey": 6379, "redis+quorum": 6379, "postgresql": 5432, "postgres": 5432, "etcd": 2379,
-         "zookeeper": 2181, "mysql": 3306, "mariadb": 3306, "mongodb": 27017, "consul": 8500, "http": 80}  # fmt: skip
+PORTS = {"redis": 6379, "redis+quorum": 6379, "postgresql": 5432, "etcd": 2379,
+         "zookeeper": 2181, "mysql": 3306, "mongodb": 27017, "consul": 8500, "http": 80}  # fmt: skip
 """Maps a URL scheme to its default port. A scheme is listed only if its URLs can name all of the engine's servers. A
 test needs those addresses to route each server's traffic through a fault-injecting proxy.
 """
@@ -32,7 +31,7 @@ def hosts_in(url: str) -> list[Address]:
     Return an empty list if proxies cannot be used: with TLS, or if clients also learn addresses from elsewhere, such as
     a Redis cluster's list of nodes.
     """
-    scheme, _, rest = url.partition("://")
+    scheme, _, rest = resolve_aliases(url).partition("://")
     if scheme in AWS_SCHEMES:
         return hosts_in(_option(url, "endpoint"))
     if scheme not in PORTS or not _names_its_hosts(url):
@@ -45,7 +44,7 @@ def proxied(url: str, ports: Mapping[Address, int]) -> str:
 
     ``ports`` maps each server's address to the port of its proxy.
     """
-    scheme, mark, rest = url.partition("://")
+    scheme, mark, rest = resolve_aliases(url).partition("://")
     if scheme in AWS_SCHEMES:
         endpoint = proxied(_option(url, "endpoint"), ports)
         return SecretUrl(re.sub(r"(?<=[?&]endpoint=)[^&]*", lambda _: endpoint, url))
@@ -57,10 +56,10 @@ def proxied(url: str, ports: Mapping[Address, int]) -> str:
 
 def is_local(url: str) -> bool:
     """Return whether all servers that a URL leads to are certainly on this machine."""
-    scheme, _, rest = url.partition("://")
+    scheme, _, rest = resolve_aliases(url).partition("://")
     if scheme in ("sqlite", "unix"):
         return True
-    if scheme in POSTGRES_SCHEMES:
+    if scheme == "postgresql":
         from ...engines.postgres.target import Postgres
 
         target = Postgres(url)
@@ -76,7 +75,7 @@ def _leads_to_other_servers(url: str) -> bool:
     """Return whether the requests of a client of ``url`` may reach servers that the URL does not list, such
     as other nodes of a cluster.
     """
-    scheme = url.partition("://")[0]
+    scheme = scheme_of(url)
     if scheme == "mongodb":  # MongoDB clients discover the other members of a replica set by themselves.
         return not re.search(r"[?&]directconnection=true(&|$)", url, re.IGNORECASE)
     # These kinds of URL can lead to servers that they do not name. For example, Kubernetes reads its servers from a
@@ -89,15 +88,15 @@ def _names_its_hosts(url: str) -> bool:
 
     The URL must list every server that the client connects to, and must not use TLS.
     """
-    scheme, _, rest = url.partition("://")
-    if scheme in POSTGRES_SCHEMES:
+    scheme, _, rest = resolve_aliases(url).partition("://")
+    if scheme == "postgresql":
         # With PostgreSQL, servers can also be named in URL parameters and in environment variables.
         from ...engines.postgres.target import Postgres
 
         return [_host(one, 0)[0] for one in _netloc(rest).split(",")] == Postgres(url).hosts
     if scheme == "mongodb":
         return not _leads_to_other_servers(url) and not re.search(r"[?&](tls|ssl)", url, re.IGNORECASE)
-    return not (scheme in ("mysql", "mariadb") and (_option(url, "unix_socket") or _option(url, "ssl_ca")))
+    return not (scheme == "mysql" and (_option(url, "unix_socket") or _option(url, "ssl_ca")))
 
 
 def _option(url: str, name: str) -> str:

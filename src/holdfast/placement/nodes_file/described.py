@@ -47,6 +47,7 @@ _VARIABLE = re.compile(r"\$[\w({]|\{\{|^%\w+%")
 _RULE = re.compile(r"[-_.*~+]{2,}")
 _WORD = re.compile(r"[^\W\d]++(?:-[^\W\d]++)*+")
 _BEGINS_PARAGRAPH = re.compile(r"\n[ \t]*+\n[ \t]*+(\S++)(?=\s++\S)")
+_NAMED = re.compile(r""":\d++[ \t]++([^\s"',]++)""")
 _ADDRESS = re.compile(r"[\d.:/]")
 
 _JOINERS = str.maketrans("", "", "\u200c\u200d")
@@ -59,6 +60,8 @@ class DescribedNodes(NamedTuple):
     nodes: dict[str, Node]
     options: dict[str, Any]
     urls: dict[str, str]
+    named: frozenset[str] = frozenset()
+    """The nodes whose name follows an address, as in twemproxy's ``HOST:PORT:WEIGHT NAME``."""
 
 
 class NodeList:
@@ -164,7 +167,8 @@ class NodeList:
             self.text.wrong(self.text.find(last), f"{last!r} has the sum of the other weights; to use it {_LITERALLY}")
         for spelling, what in two_spellings(self.nodes, of_hosts=not self.exact):
             self.text.wrong(self.text.find(spelling), what)
-        return DescribedNodes(self.nodes, options or {}, self.urls)
+        named = frozenset(self.nodes.keys() & _NAMED.findall(self.text.text))
+        return DescribedNodes(self.nodes, options or {}, self.urls, named)
 
 
 def two_spellings(nodes: Mapping[str, Node], *, of_hosts: bool = False) -> Iterator[tuple[str, str]]:

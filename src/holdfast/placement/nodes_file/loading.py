@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -50,8 +50,10 @@ def load(given: Source | Sequence[Source], **options: Any) -> Placement:
         found = [_read(os.fspath(source)) for source in sources]
         if len(found) == 1 and isinstance(found[0], Placement) and not wanted:
             return found[0]
-        nodes, own, _ = _join([_described(one, wanted) for one in found], sources)
+        nodes, own, _, named = _join([_described(one, wanted) for one in found], sources)
         chosen = {"algorithm": "ring", **own, **wanted}
+        if chosen["algorithm"] == "ketama" and "named" not in chosen and _is_named(nodes, named):
+            chosen["named"] = True
         return make(chosen.pop("algorithm"), nodes, **chosen)
     except HoldfastError as wrong:
         if any(str(wrong).startswith(_shown(os.fspath(source))) for source in sources):
@@ -67,6 +69,14 @@ def describe(given: Source) -> DescribedNodes:
     return _described(_read(os.fspath(given)), {})
 
 
+def _is_named(nodes: Iterable[str], named: frozenset[str]) -> bool:
+    """Return whether ketama has to hash ``:11211``, which twemproxy does in a name but not in an address."""
+    with_port = {name for name in nodes if name.endswith(":11211")}
+    if with_port & named and (bare := with_port - named):
+        raise Misuse(f"the server {min(bare)!r} has no name, so its port is not hashed: give its host as its name")
+    return bool(with_port & named)
+
+
 def _shown(source: str) -> str:
     if _is_file(source):
         return source
@@ -79,7 +89,7 @@ def _is_file(source: str) -> bool:
 
 def _join(found: Sequence[DescribedNodes], sources: Sequence[Source]) -> DescribedNodes:
     """Merge several lists. Raises `Misuse` if a node is given twice, or options or spellings of zones differ."""
-    nodes, options, urls = found[0]
+    nodes, options, urls, named = found[0]
     for described, source in zip(found[1:], sources[1:], strict=True):
         if twice := nodes.keys() & described.nodes.keys():
             raise Misuse(f"{_shown(os.fspath(source))}: the node {min(twice)!r} is given twice")
@@ -89,10 +99,10 @@ def _join(found: Sequence[DescribedNodes], sources: Sequence[Source]) -> Describ
                     f"{_shown(os.fspath(source))}: {option} is {value} here, and {options[option]} in an earlier "
                     "nodes file; the files must agree"
                 )
-        nodes, urls = nodes | described.nodes, urls | described.urls
+        nodes, urls, named = nodes | described.nodes, urls | described.urls, named | described.named
         for _, what in two_spellings(nodes):
             raise Misuse(f"{_shown(os.fspath(source))}: {what}")
-    return DescribedNodes(nodes, options, urls)
+    return DescribedNodes(nodes, options, urls, named)
 
 
 def _described(found: DescribedNodes | Placement, wanted: Mapping[str, Any]) -> DescribedNodes:
@@ -100,7 +110,9 @@ def _described(found: DescribedNodes | Placement, wanted: Mapping[str, Any]) -> 
         return found
     same = wanted.get("algorithm", found.algorithm) == found.algorithm
     own = {option: getattr(found, option) for option in found.options} if same else {}
-    return DescribedNodes(dict(found.nodes), {"algorithm": found.algorithm, "hash": found.hash, **own}, {})
+    nodes = found.nodes
+    in_order = {name: nodes[name] for name in found.slots if name is not None}
+    return DescribedNodes(in_order, {"algorithm": found.algorithm, "hash": found.hash, **own}, {})
 
 
 def _read(source: str) -> DescribedNodes | Placement:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
+from ..._transport.urls import warn_if_relative
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ..data.map import Server
@@ -145,6 +146,7 @@ def _file_at(url: str, store: str) -> FileNode:
     path = unquote(urlsplit(url).path)
     if not path.strip("/"):
         raise Misuse(f"the node URL {url!r} has no file path: write the URL of a SQLite node as sqlite:///path")
+    warn_if_relative(path)
     return FileNode(Path(path), store)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ....._transport.urls import StoreUrl
+from ....._transport.urls import StoreUrl, resolve_aliases
 from .....errors import Misuse, shown
 
 OPTIONS = ("table", "unix_socket", "ssl_ca", "ssl_cert", "ssl_key")
@@ -27,7 +27,7 @@ def settings_of(connection: Any) -> dict[str, Any]:
 
 def parse_url(url: str, table: str) -> tuple[dict[str, Any], str]:
     """Parse a ``mysql://`` URL into the settings for PyMySQL and the name of the table."""
-    parts = StoreUrl(url, OPTIONS, may_be_empty=True)
+    parts = StoreUrl(resolve_aliases(url), OPTIONS, may_be_empty=True)
     options, database = parts.options, parts.path
     table = options.pop("table", table)
     host, port = parts.host_and_port(3306, "127.0.0.1")

@@ -1,0 +1,197 @@
+"""Presets that place keys exactly as nginx, uhashring, pymemcache, Kafka and Redis Cluster do."""
+
+from __future__ import annotations
+
+import re
+from array import array
+from binascii import crc32
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Mapping
+from itertools import pairwise
+from typing import ClassVar, NamedTuple, cast
+
+from ..errors import Misuse, shown
+from ._kernel import Finder, Table
+from .base import Placement
+from .hashing import FOREIGN_HASHES, REDIS_SLOTS, Hasher, Key, is_whole, key_bytes, murmur3, only, single
+from .node import Node
+from .presets import Nodes, WholeWeights
+from .ring import HashRing
+
+
+class _FinderOf(NamedTuple):
+    find: Callable[[int], int]
+
+
+class NginxRing(WholeWeights, HashRing):
+    """A hash ring that places keys as nginx does with ``hash KEY consistent``.
+
+    Name the nodes exactly as the ``server`` lines do. Excluding a node is like marking it ``down``.
+    """
+
+    algorithm: ClassVar[str] = "nginx"
+    options: ClassVar[tuple[str, ...]] = ()
+
+    def __init__(self, nodes: Nodes = (), *, hash: str = "crc32a") -> None:
+        super().__init__(nodes, hash=hash)
+
+    def _hasher_of(self, hash: str) -> Hasher:
+        return only("crc32a", hash)
+
+    def _node_points(self, name: str, start: int, stop: int) -> array[int]:
+        host, port = name, ""
+        if name[:5].lower() == "unix:":
+            host = name[5:]
+        elif found := re.fullmatch(r"(.*):([0-9]*)", name):
+            host, port = found.groups()
+        base, point, points = crc32(f"{host}\0{port}".encode()), 0, array("Q")
+        for _ in range(stop):
+            point = crc32(point.to_bytes(4, "little"), base)
+            points.append(point << 32)
+        return points[start:]
+
+
+class UhashRing(WholeWeights, HashRing):
+    """A hash ring that places keys as uhashring's ``HashRing`` does by default. ``points`` is its ``vnodes``."""
+
+    algorithm: ClassVar[str] = "uhashring"
+
+    def __init__(self, nodes: Nodes = (), *, points: int = 160, hash: str = "md5_be") -> None:
+        super().__init__(nodes, points=points, hash=hash)
+
+    def _hasher_of(self, hash: str) -> Hasher:
+        return only("md5_be", hash)
+
+    def _node_points(self, name: str, start: int, stop: int) -> array[int]:
+        # One less, because uhashring sends a key that hits a point exactly to the next point.
+        hasher = FOREIGN_HASHES["md5_be"]
+        return array("Q", (hasher(f"{name}-{index}".encode()) - 1 for index in range(start, stop)))
+
+
+class PymemcacheRendezvous(Placement):
+    """Places keys as pymemcache's ``HashClient`` does. Name the nodes ``host:port``, always with the port."""
+
+    algorithm: ClassVar[str] = "pymemcache"
+    weighted: ClassVar[bool] = False
+
+    def __init__(self, nodes: Nodes = (), *, hash: str = "murmur3") -> None:
+        super().__init__(nodes, hash=hash)
+
+    def _hasher_of(self, hash: str) -> Hasher:
+        return only("murmur3", hash)
+
+    def _hasher_for(self, names: tuple[str | None, ...]) -> Hasher:
+        # A score is the hash of a node's name and the whole key, so the key's "hash" is the slot of the winner.
+        return lambda key: _ranked(names, key)[0]
+
+    def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
+        return cast(Finder, _FinderOf(int))
+
+    def _order_of(self, table: Table, key: Key) -> Iterator[str]:
+        return (cast(str, table.names[slot]) for slot in _ranked(table.names, key_bytes(key)))
+
+
+def _ranked(names: tuple[str | None, ...], key: bytes) -> list[int]:
+    # pymemcache hashes the lowest byte of each character.
+    text = key.decode(errors="surrogateescape")
+    scores = [
+        (murmur3(f"{name}-{text}".encode("utf-32-le", "surrogatepass")[::4]), name, slot)
+        for slot, name in enumerate(names)
+        if name is not None
+    ]
+    return [slot for _, _, slot in sorted(scores, reverse=True)]
+
+
+class _Numbered(Placement):
+    weighted: ClassVar[bool] = False
+    removes_any: ClassVar[bool] = False
+    minimal: ClassVar[bool] = False
+    ordered: ClassVar[bool] = True
+    history: ClassVar[tuple[str, ...]] = ("slots",)
+
+    def _restore(self, names: tuple[str | None, ...], nodes: dict[str, Node]) -> None:
+        if None in names:
+            raise Misuse(f"the slots of {self.algorithm} cannot be empty: remove the null")
+        super()._restore(names, nodes)
+
+
+class KafkaPartitioner(_Numbered):
+    """Places keys on partitions as Kafka's Java producer does.
+
+    ``nodes`` names the partitions in order, or is their number: then they are called "0", "1" and so on. Text and UUIDs
+    are hashed as Kafka serializes them; for any other serializer, pass its bytes. A new partition moves most keys.
+    """
+
+    algorithm: ClassVar[str] = "kafka"
+
+    def __init__(self, nodes: Nodes | int = (), *, hash: str = "murmur2") -> None:
+        if isinstance(nodes, int):
+            if not is_whole(nodes) or not 1 <= nodes <= 1 << 20:
+                raise Misuse(f"the number of partitions must be from 1 to {1 << 20}, not {shown(nodes)}")
+            nodes = map(str, range(nodes))
+        super().__init__(nodes, hash=hash)
+
+    def _hasher_of(self, hash: str) -> Hasher:
+        return only("murmur2", hash)
+
+    def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
+        return cast(Finder, _FinderOf(lambda key_hash: key_hash % len(names)))
+
+
+class RedisSlots(_Numbered):
+    """Places keys on the primaries of a Redis Cluster, by their hash slots.
+
+    ``ranges`` has each node's hash slots as ``CLUSTER NODES`` prints them, in the order of the nodes, with commas
+    between nodes: ``"0-99 200-8191, 100-199 8192-16383"``. Without it, they are divided as in a new cluster of
+    ``redis-cli --cluster create``.
+    """
+
+    algorithm: ClassVar[str] = "redis-cluster"
+    options: ClassVar[tuple[str, ...]] = ("ranges",)
+
+    def __init__(self, nodes: Nodes = (), *, ranges: str = "", hash: str = "crc16") -> None:
+        self._ranges = ranges
+        super().__init__(nodes, hash=hash)
+
+    @property
+    def ranges(self) -> str:
+        """The hash slots of each node, as they were given."""
+        return self._ranges
+
+    @staticmethod
+    def hash_slot(key: Key) -> int:
+        """Return the hash slot of ``key``, as ``CLUSTER KEYSLOT`` does."""
+        return FOREIGN_HASHES["crc16"](key_bytes(key))
+
+    def _hasher_of(self, hash: str) -> Hasher:
+        return only("crc16", hash)
+
+    def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
+        ends, owners = _even(len(names)) if self._ranges == "" else _parsed(self._ranges, len(names))
+        return cast(Finder, _FinderOf(lambda hash_slot: owners[bisect_left(ends, hash_slot)]))
+
+
+def _even(count: int) -> tuple[list[int], list[int]]:
+    """Return the last hash slot of each range, and the number of its node."""
+    ends: list[int] = []
+    cursor, share = 0.0, single(REDIS_SLOTS / count)  # redis-cli computes with single precision
+    for _ in range(count - 1):
+        cursor = single(cursor + share)
+        ends.append(int(cursor - 0.5))
+    return [*ends, REDIS_SLOTS - 1], list(range(count))
+
+
+def _parsed(ranges: object, count: int) -> tuple[list[int], list[int]]:
+    spans = [(-1, -1, 0), (REDIS_SLOTS, REDIS_SLOTS, 0)]
+    groups = str(ranges).split(",")
+    for owner, group in enumerate(groups):
+        for word in group.split():
+            found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", word)
+            spans.append((int(found[1]), int(found[2] or found[1]), owner) if found else (0, -1, 0))
+    spans.sort()
+    if len(groups) != count or any(not one[1] + 1 == two[0] <= two[1] for one, two in pairwise(spans)):
+        raise Misuse(
+            f"ranges must give each hash slot from 0 to 16383 to one of the {count} nodes, with commas between "
+            f"nodes, as in '0-99 200-8191, 100-199 8192-16383', not {shown(ranges)}"
+        )
+    return [last for _, last, _ in spans], [owner for _, _, owner in spans]
