@@ -13,11 +13,12 @@ from .reach import PACKAGE, FileReach
 
 PARTS: dict[str, tuple[str, ...]] = {
     "core": (),
-    "engines/common": ("connection_pool", "facts", "own_thread", "tls", "urls"),
+    "_transport": ("connection_pool", "redis/connections", "redis/nodes/", "redis/target", "tls", "urls"),
+    "engines/common": ("facts", "own_thread"),
     "engines/memory": (),
     "engines/redis": (
-        "async_cluster", "async_signals", "cluster", "connections", "deployments", "health", "links", "nodes/",
-        "one_endpoint", "sentinel", "signals", "slots", "target",
+        "async_cluster", "async_signals", "cluster", "deployments", "health", "links", "one_endpoint", "sentinel",
+        "signals", "slots",
     ),
     "engines/quorum": ("async_links", "health", "links", "signals"),
     "engines/postgres": ("connecting", "health", "system", "target"),

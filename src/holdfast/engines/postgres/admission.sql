@@ -1,4 +1,4 @@
--- The functions that decide which lock requests (claims) are granted. core/turnstile.py has the rule, and turnstile.sql
+-- The functions that decide which claims are granted. core/turnstile.py has the rule, and turnstile.sql
 -- explains the terms. Each claim is checked against the capacity that its own client stated. That lets a semaphore be
 -- resized while it is in use.
 --

@@ -1,4 +1,4 @@
--- The tables and functions for cells. A cell is a stored value plus key-value entries, which only the holder of a lock
+-- The tables and functions for cells. A cell is a value plus key-value entries, which only the holder of a lock
 -- may write. Clients call one function for each operation. Functions that write lock the cell's row first.
 --
 -- A holder must open a cell before writing it, which locks out all earlier writers. Four columns identify the current
@@ -6,7 +6,7 @@
 --
 --   turnstile  the lock that protects the cell
 --   token      the writer's fencing token
---   claim      the id of the writer's lock request
+--   claim      the id of the writer's claim
 --   opening    a number that goes up each time the same holder opens the cell
 --
 -- `open` and `put` return the cell's state, and whether the call was accepted. `is_foreign` is true if `open` was

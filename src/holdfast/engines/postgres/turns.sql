@@ -1,4 +1,4 @@
--- The functions that release and expire lock requests (claims), and that pass a contended lock from one client to the
+-- The functions that release and expire claims, and that pass a contended lock from one client to the
 -- next. turnstile.sql explains the terms.
 --
 -- NOTIFY wakes every session that listens on any channel of the database. When many clients compete for one lock, that

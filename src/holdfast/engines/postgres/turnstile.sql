@@ -1,7 +1,7 @@
 -- The tables and basic functions for locks, semaphores, elections and groups. Clients call one function for each
 -- operation. @schema@ is replaced by the quoted name of the schema.
 --
--- Each lock has a queue, called a turnstile. Each lock request in that queue is a claim. A claim is either admitted,
+-- Each lock has a queue, called a turnstile. A claim in that queue is either admitted,
 -- meaning that it holds the lock, or waiting. Claims are ordered by fencing token, and those up to the token `frontier`
 -- are admitted. All times are microseconds since 1970 on the server's clock.
 --
@@ -63,7 +63,7 @@ CREATE TABLE @schema@.claim (
   UNIQUE (turnstile, id)
 ) WITH (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 500);
 
--- A tombstone records that a claim was released, so that a delayed copy of its lock request is refused. `was_there` is
+-- A tombstone records that a claim was released, so that a delayed request to enter is refused. `was_there` is
 -- the result of that release, and is returned again if the release is retried.
 CREATE TABLE @schema@.tombstone (
   turnstile bigint NOT NULL,

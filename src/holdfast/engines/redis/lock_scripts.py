@@ -77,7 +77,7 @@ local FREE = 4  -- how many fields a lock has that nobody holds
 local h, id, ttl, size
 local holder, start, span, first, last, wanted, top, limit, usual, tombstone, record
 
--- Return the fields of a lock request's record: lease start, token, TTL, notification channel, owner and payload.
+-- Return the fields of a claim's record: lease start, token, TTL, notification channel, owner and payload.
 local function parse(text)
   return string.sub(text, 1, 16), string.sub(text, 17, 32), cmsgpack.unpack(string.sub(text, 33))
 end

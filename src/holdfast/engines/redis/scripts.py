@@ -93,7 +93,7 @@ local function publish(reply)
   return reply
 end
 
--- Return the fields of the lock request `id`: token, weight, TTL, arrival time, notification channel, owner and
+-- Return the fields of the claim `id`: token, weight, TTL, arrival time, notification channel, owner and
 -- payload. A request for a semaphore also has the capacity that its client stated.
 local function record(s, id)
   return unpack(call('HGET', s.h, 'c' .. id))
@@ -251,7 +251,7 @@ local function mark_wanted(s)
   return true
 end
 
--- Return the status of a lock request, as four numbers separated by spaces:
+-- Return the status of a claim, as four numbers separated by spaces:
 --   1. the state: 1 for holding, 2 for waiting
 --   2. the token
 --   3. 1 if it holds the lock and another client wants it, otherwise 0
