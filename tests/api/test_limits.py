@@ -61,7 +61,6 @@ CALLS = {
     "load('a.toml', 'nodes = [1]\\npoints = 0x' + 'f' * 100_000)": "text, not 1",
     "load('a.txt', 'a weight=' + '9' * 100_000)": "finite",
     "load('a.txt', ' ' * (1 << 24) + 'a')": "16,777,216 bytes at most",
-    "load('a.txt', ''.join(f'{i}\\n' for i in range(300_000)))": "262,144 nodes at most",
     "load('a.toml', 'points = 1000000\\nnodes = ' + str([*map(str, range(300))]))": "a ring has 16,777,216 at most",
     "holdfast.connect('redis+sentinel://h:' + '9' * 5000 + '/s')": "hosts in this URL are not valid",
     "holdfast.connect('redis+cluster://h/' + '9' * 5000)": "the database must be a number",
@@ -69,18 +68,18 @@ CALLS = {
     "holdfast.connect('zookeeper://h:²')": "is not a host",
     "holdfast.connect('postgresql://h:70000/x')": "port in this postgresql:// URL is not valid",
     "holdfast.connect('file:/dev/zero')": "at most 65,536 bytes",
-    "status.evict.find_claims(hf, 'lock', 'x' * 10**7)": "512 bytes",
+    "evict.find_claims(hf, 'lock', 'x' * 10**7)": "512 bytes",
     "state_file.probe(str(load_text('deep', '[' * 100_000)), 'alive')": "was not written by",
 }
 """Calls, each with what its error says."""
+LONG_CALLS = {"load('a.txt', ''.join(f'{i}\\n' for i in range(300_000)))": "262,144 nodes at most"}
 
 SCRIPT = """
 import json, pathlib, resource, sys
 import holdfast, holdfast.aio, holdfast.fence
 from holdfast import placement
-import holdfast.sync.eviction
-from holdfast import status
 from holdfast._commands.leadership import state_file
+from holdfast._commands.status import evict
 from holdfast.placement import nodes_file
 
 def load_text(name, text):
@@ -104,13 +103,14 @@ print(json.dumps(said))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a limit on memory")
-def test_what_exceeds_a_limit_is_refused_within_little_memory(tmp_path: Path) -> None:
+@pytest.mark.parametrize("calls", [CALLS, pytest.param(LONG_CALLS, marks=pytest.mark.ci)], ids=["short", "long"])
+def test_what_exceeds_a_limit_is_refused_within_little_memory(calls: dict[str, str], tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT, tmp_path, str(MEMORY)],
-        input=json.dumps(list(CALLS)), capture_output=True, text=True, check=True,
+        input=json.dumps(list(calls)), capture_output=True, text=True, check=True,
     )  # fmt: skip
     said = json.loads(done.stdout)
-    wrong = {call: said[call] for call, limit in CALLS.items() if not re.search(limit, said[call][1])}
+    wrong = {call: said[call] for call, limit in calls.items() if not re.search(limit, said[call][1])}
     assert wrong == {}
     assert {call: kind for call, (kind, _) in said.items() if kind != "Misuse"} == {}
     assert max(len(text) for _, text in said.values()) < 1000
