@@ -87,7 +87,8 @@ class LuaMeter:
 
 
 def _paths() -> list[Path]:
-    return [path for engine in ENGINES for path in sorted((PACKAGE / "engines" / engine).glob("*scripts.py"))]
+    scripts = [path for engine in ENGINES for path in sorted((PACKAGE / "engines" / engine).glob("*scripts.py"))]
+    return [*scripts, PACKAGE / "engines" / "redis" / "first_release.py"]
 
 
 @functools.cache
