@@ -68,7 +68,7 @@ CALLS = {
     "holdfast.connect('zookeeper://h:²')": "is not a host",
     "holdfast.connect('postgresql://h:70000/x')": "port in this postgresql:// URL is not valid",
     "holdfast.connect('file:/dev/zero')": "at most 65,536 bytes",
-    "evict.find_claims(hf, 'lock', 'x' * 10**7)": "512 bytes",
+    "eviction.find_claims(hf, 'lock', 'x' * 10**7)": "512 bytes",
     "state_file.probe(str(load_text('deep', '[' * 100_000)), 'alive')": "was not written by",
 }
 """Calls, each with what its error says."""
@@ -79,7 +79,7 @@ import json, pathlib, resource, sys
 import holdfast, holdfast.aio, holdfast.fence
 from holdfast import placement
 from holdfast._commands.leadership import state_file
-from holdfast._commands.status import evict
+from holdfast.sync import eviction
 from holdfast.placement import nodes_file
 
 def load_text(name, text):
