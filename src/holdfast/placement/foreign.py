@@ -19,8 +19,12 @@ from .presets import Nodes, WholeWeights
 from .ring import HashRing
 
 
-class _FinderOf(NamedTuple):
+class _Function(NamedTuple):
     find: Callable[[int], int]
+
+
+def _finder_of(find: Callable[[int], int]) -> Finder:
+    return cast(Finder, _Function(find))
 
 
 class NginxRing(WholeWeights, HashRing):
@@ -85,7 +89,7 @@ class PymemcacheRendezvous(Placement):
         return lambda key: _ranked(names, key)[0]
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
-        return cast(Finder, _FinderOf(int))
+        return _finder_of(int)
 
     def _order_of(self, table: Table, key: Key) -> Iterator[str]:
         return (cast(str, table.names[slot]) for slot in _ranked(table.names, key_bytes(key)))
@@ -135,7 +139,7 @@ class KafkaPartitioner(_Numbered):
         return only("murmur2", hash)
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
-        return cast(Finder, _FinderOf(lambda key_hash: key_hash % len(names)))
+        return _finder_of(lambda key_hash: key_hash % len(names))
 
 
 class RedisSlots(_Numbered):
@@ -168,7 +172,7 @@ class RedisSlots(_Numbered):
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         ends, owners = _even(len(names)) if self._ranges == "" else _parsed(self._ranges, len(names))
-        return cast(Finder, _FinderOf(lambda hash_slot: owners[bisect_left(ends, hash_slot)]))
+        return _finder_of(lambda hash_slot: owners[bisect_left(ends, hash_slot)])
 
 
 def _even(count: int) -> tuple[list[int], list[int]]:
