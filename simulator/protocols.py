@@ -34,6 +34,7 @@ from .workloads.hand_overs import HandOver
 from .workloads.health import GroupHealth
 from .workloads.latches import Latch
 from .workloads.leader_records import LeaderRecords
+from .workloads.lock_extras import Claimants, Extending, Several
 from .workloads.lock_uses import LockUses, ReadersAgain
 from .workloads.locks import Crowd, Lock, LongHolds, ReadWrite, Semaphore
 from .workloads.migrations import Migration
@@ -81,6 +82,9 @@ RECIPES: tuple[type[Workload], ...] = (
     Migration,
     LockUses,
     ReadersAgain,
+    Extending,
+    Several,
+    Claimants,
     CellEntries,
     GroupHealth,
     Balancing,

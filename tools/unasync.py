@@ -43,6 +43,7 @@ FILES = {
             "group",
             "lease",
             "lock",
+            "lock_set",
             "once",
             "parties",
             "partitions",

@@ -24,6 +24,7 @@ _NAMES = {
     "core.election": "Candidate Leader Predecessor",
     "core.groups.roster": "Member MemberEvent",
     "core.hand_over": "HandOverRequest",
+    "core.locks.claimants": "Claimant",
     "core.locks.options": "LockOptions",
     "core.locks.waiting": "Adaptive Backoff Poll Queue Spin Strategy",
     "core.partitions.assignment": "Assignment",
@@ -46,7 +47,7 @@ _NAMES = {
     "store.maintenance.status": "NodeStatus StoreStatus",
     "sync": """
         Both Cell Client Election Group Health Leadership Lease Lock MemberLease OpenCell PartitionLease Partitions
-        Once OncePer RateLimit RWLock Share StickyLease connect whoami Barrier Latch WorkerId
+        Leases LockSet Once OncePer RateLimit RWLock Share StickyLease connect whoami Barrier Latch WorkerId
     """,
 }
 """The public names, by their modules. Type checkers read them from the imports below."""
@@ -68,6 +69,7 @@ if TYPE_CHECKING:
     from .core.groups.roster import Member as Member
     from .core.groups.roster import MemberEvent as MemberEvent
     from .core.hand_over import HandOverRequest as HandOverRequest
+    from .core.locks.claimants import Claimant as Claimant
     from .core.locks.options import LockOptions as LockOptions
     from .core.locks.waiting import Adaptive as Adaptive
     from .core.locks.waiting import Backoff as Backoff
@@ -130,7 +132,9 @@ if TYPE_CHECKING:
     from .sync import Latch as Latch
     from .sync import Leadership as Leadership
     from .sync import Lease as Lease
+    from .sync import Leases as Leases
     from .sync import Lock as Lock
+    from .sync import LockSet as LockSet
     from .sync import MemberLease as MemberLease
     from .sync import Once as Once
     from .sync import OncePer as OncePer

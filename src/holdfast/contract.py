@@ -86,6 +86,8 @@ class Capabilities:
     """
     renewed_by_any: bool = True
     """Whether any client of the engine can renew a lease. If False, only the client that requested the lock can."""
+    times_waits: bool = True
+    """Whether the engine itself records when it admits a waiter. If False, the holder reports that with a renewal."""
 
 
 @dataclass(slots=True)

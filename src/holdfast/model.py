@@ -76,6 +76,12 @@ class Claim(NamedTuple):
     payload: bytes = b""
 
 
+class WaitedClaim(Claim):
+    """A claim whose renewal reports its wait, to an engine without `Capabilities.times_waits`."""
+
+    waited_s = 0.0
+
+
 class State(enum.IntEnum):
     """What the engine says of a claim. Never change these numbers: different releases send them to each other."""
 
@@ -116,6 +122,13 @@ class ClaimView(NamedTuple):
     payload: bytes
     age_s: float
     remaining_s: float
+    waited_s: float = 0.0
+    """How much of ``age_s`` had passed when the claim was admitted."""
+
+    @property
+    def held_s(self) -> float:
+        """For how many seconds the claim has been admitted."""
+        return max(0.0, self.age_s - max(0.0, self.waited_s)) if self.admitted else 0.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,11 +43,12 @@ KEPT = {"__init__", "__call__", "__getitem__"}
 CLASSES = [
     *("Client", "Lock", "RWLock", "Both", "Lease", "Cell", "OpenCell", "Election", "Leadership", "Group", "Health"),
     *("Barrier", "Latch"),
-    *("Partitions", "Share"),
+    *("Partitions", "Share", "LockSet"),
 ]
 WITHOUT_IO = {
     "Client": {
         "lock",
+        "locks",
         "rwlock",
         "semaphore",
         "cell",

@@ -10,11 +10,12 @@ import pytest
 
 from holdfast.core import barrier, election, eviction, hand_over, held_leases, latch, lease_holder, once, worker_ids
 from holdfast.core.groups.roster import Roster
-from holdfast.core.locks import both
+from holdfast.core.locks import both, extending, several
 from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.partitions import assignment, loads, preferences
 from holdfast.core.renewal.registry import ClaimRegistry
+from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
 from simulator.plan import Plan
@@ -104,6 +105,25 @@ BUGS = {
     ),
     "a hook hears of two ends": Bug(
         "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
+    ),
+    "an extension counts before the engine has confirmed it": Bug(
+        "extend", "admission", extending, "_move_end", "claim_state.hold_until =",
+        "claim_state.hold_until = claim_state.deadline =",
+    ),
+    "a short extension shortens a lease": Bug(
+        "extend", "promises: an extended lease lasts", extending, "_move_end", "max(end, until)", "until"
+    ),
+    "an extended lease is renewed for ever": Bug(
+        "extend", "promises: a lease without progress", extending, "_move_end", "max(end, until)", "1e9"
+    ),
+    "locks are taken in the caller's order": Bug(
+        "several", "progress", several, "specs", "sorted(set(map(check_name, names)))", "names"
+    ),
+    "a set includes a lock that was lost during the wait": Bug(
+        "several", "agreement: ended lease", several.Gathering, "run", "if all(", "if 1 or all("
+    ),
+    "a wait counts as held": Bug(
+        "claimants", "promises: held and waiting", QueueChange, "admit", "self._moment.now - entry.entered_at", "0"
     ),
     "a put skips the changes of entries": Bug(
         "cell-entries", "promises: a holder reads", MemoryEngine, "put", ", changes)", ", changes[:1])"

@@ -27,6 +27,7 @@ SECTIONS = {
         "Clients": [": connect", ": Client* whoami Capabilities*"],
         "Locks": [
             ": Lock* RWLock* Lease* StickyLease* LockOptions* RateLimit*",
+            ": LockSet* Leases* Claimant*",
             ": Strategy* Queue Adaptive Backoff Poll Spin Both DistributedLock",
         ],
         "Once": [": Once* OncePer* NoResult"],
@@ -54,6 +55,7 @@ SECTIONS = {
             "aio: connect Client Lock RWLock Lease StickyLease Both Cell OpenCell Election Leadership",
             "aio: Group MemberLease Health Partitions Share PartitionLease RateLimit Once OncePer",
             "aio: Barrier Latch WorkerId",
+            "aio: LockSet Leases",
         ],
     },
     "placement.md": {

@@ -11,6 +11,7 @@ from .election import Election, Leadership
 from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lock import Lock, RWLock
+from .lock_set import Leases, LockSet
 from .once import Once, OncePer
 from .parties import Barrier, Latch, WorkerId
 from .partitions import PartitionLease, Partitions, Share
@@ -27,7 +28,9 @@ __all__ = [
     "Latch",
     "Leadership",
     "Lease",
+    "Leases",
     "Lock",
+    "LockSet",
     "MemberLease",
     "Once",
     "OncePer",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from datetime import tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
@@ -29,6 +29,7 @@ from .group import Group
 from .lease import Lease
 from .lifetime import AsyncClientBase
 from .lock import Lock, RWLock
+from .lock_set import LockSet
 from .once import Once, OncePer
 from .parties import Barrier, Latch, WorkerId
 from .partitions import Partitions
@@ -62,6 +63,14 @@ class Client(AsyncClientBase):
         if not options and type(name) is str:
             return Lock(self, lock_options.plain_mutex(engine, name))
         return Lock(self, lock_options.mutex(engine, name, {**options}))
+
+    def locks(self, names: Iterable[str], **options: Unpack[CommonLockOptions]) -> LockSet:
+        """Return the locks called ``names`` as one set, which is acquired whole or not at all, under one timeout.
+
+        Sets never deadlock with each other, in whatever order they list the names. The options are those of `lock`,
+        except ``reentrant``, ``sticky``, ``batch_s`` and ``on_busy``.
+        """
+        return LockSet(self, names, {**options})
 
     @overload
     def rwlock(

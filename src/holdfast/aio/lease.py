@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import TracebackType
 from typing import NoReturn, Self
 
-from ..core.locks import detaching
+from ..core.locks import detaching, extending
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
 from ..core.session import lost_message
@@ -26,6 +26,17 @@ class Lease(AsyncLeaseBase):
         A second call does nothing. Raises `LeaseLost` if the lease was lost before.
         """
         await self._session.release(self._claim_state)
+
+    async def extend(self, seconds: float) -> None:
+        """Let a lease with ``renew=False`` or ``max_hold_s`` last for at least ``seconds`` from now.
+
+        The lease is renewed until then, for ``ttl_s`` at a time, so a dead holder blocks nobody for longer. The call
+        never shortens a lease, and returns when the engine has confirmed it.
+
+        Raises `LeaseLost` if the lease has ended, and `Unavailable` if the engine does not answer. The renewal is
+        then repeated in the background.
+        """
+        await extending.extend(self._session, (self,), seconds)
 
     async def detach(self) -> str:
         """Stop renewing this lease, and return a string with which another process can take it over.

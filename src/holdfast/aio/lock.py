@@ -8,8 +8,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
 
 from ..core.lease_holder import Acquisition
+from ..core.locks import claimants
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
+from ..core.locks.claimants import Claimant
 from ..core.locks.kept_lease import StickyUse
 from ..core.locks.names import call_namer, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
@@ -134,6 +136,18 @@ class Lock:
         lease, last = leases.pop_held(self._client.session, self._spec)
         if last:
             await lease.release()
+
+    async def holders(self) -> list[Claimant]:
+        """Return who holds this lock; for a read-write lock, on either side.
+
+        This is a look, which may be outdated when it returns: show it or log it, but decide by `try_acquire`.
+        Raises `Unavailable` if the engine does not answer.
+        """
+        return await claimants.look(self._client.session, self._spec.turnstile, admitted=True)
+
+    async def waiters(self) -> list[Claimant]:
+        """Return who is in this lock's queue, the next first. Like `holders`, this may be outdated when it returns."""
+        return await claimants.look(self._client.session, self._spec.turnstile, admitted=False)
 
     async def __aenter__(self) -> Lease:
         session, key = self._client.session, self._spec.key

@@ -64,6 +64,7 @@ class ClaimState:
         "end_mailboxes",
         "ended",
         "ends_when_unsure",
+        "extenders",
         "first_sent",
         "handle",
         "helper_deadline",
@@ -84,6 +85,7 @@ class ClaimState:
         "under_way",
         "unknown",
         "unsure",
+        "waited",
         "wanted",
         "why",
     )
@@ -100,6 +102,7 @@ class ClaimState:
         # Whether the thread or task that made the claim has learned that it is admitted.
         self.admitted = False
         self.admitted_at = NEVER_S  # when it learned that
+        self.waited = False
         self.wanted = False  # others wait for this lease
         self.unknown = False  # a request about this claim got no reply
         self.renewing = False  # a renewal may be in flight
@@ -130,6 +133,13 @@ class ClaimState:
         self.life: LeaseLife | None = None
         self.on_lost: list[Callable[[], object]] = []
         self.end_mailboxes: list[Mailbox] = []
+        # Who waits in `Lease.extend` for a renewal. It is None until the first such call.
+        self.extenders: list[Mailbox] | None = None
+
+    @property
+    def is_renewed(self) -> bool:
+        """Whether the lease is renewed until ``hold_until``. With ``renew=False`` it is only once it was extended."""
+        return self.renews or self.extenders is not None
 
     def acknowledge(self, sent: float, status: ClaimStatus, renew_share: float = 1 / 3) -> None:
         """Take in the reply to a request that was ``sent`` at that time. The next renewal is due after
@@ -141,8 +151,9 @@ class ClaimState:
             self.token = status.token
         self.deadline = sent + trusted_s(ttl_s)
         self.unsure = False
-        waiting = status.state is State.WAITING
-        self.due = sent + ttl_s * renew_share if self.renews or waiting else NEVER_S
+        if waiting := status.state is State.WAITING:
+            self.waited = True
+        self.due = sent + ttl_s * renew_share if self.renews or waiting or self.is_renewed else NEVER_S
         self.check_at = sent + max(status.check_in_s, 0.004) + 0.001 if waiting else NEVER_S
 
     def report(self, step: str, why: str = "") -> None:

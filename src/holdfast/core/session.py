@@ -170,27 +170,30 @@ class Session(EngineClient):
             claim_state.first_sent = None
         return status
 
-    async def enter_many(self, claim_states: Sequence[ClaimState]) -> list[ClaimStatus]:
-        """Send many claims in one batch, and return their statuses. After an error, the caller must withdraw
-        them all.
-        """
-        await self._prepare(NEVER_S)
+    async def enter_many(
+        self, claim_states: Sequence[ClaimState], nowait: bool = False, give_up_at: float = NEVER_S
+    ) -> list[ClaimStatus]:
+        """Send claims in one batch, and return their statuses. After an error, the caller must withdraw them all."""
+        await self._prepare(give_up_at)
         if self.renewer.behind:
-            await self._wait_to_enter(turn := object(), NEVER_S)
+            await self._wait_to_enter(turn := object(), give_up_at)
             self.renewer.enters.give_back(turn, answered=False)
         sent = self.runtime.now()
         for claim_state in claim_states:
             claim_state.first_sent = sent
             self.claim_states[claim_state.claim.id] = claim_state
-        requests = [self.engine.enter(claim_state.turnstile, claim_state.claim, False) for claim_state in claim_states]
+        requests = [self.engine.enter(claim_state.turnstile, claim_state.claim, nowait) for claim_state in claim_states]
         statuses: list[ClaimStatus] = []
-        replies = await self.runtime.call_many(requests, self.patience_s)
+        replies = await self.runtime.call_many(
+            requests, max(LEAST_TRY_S, min(self.patience_s, (give_up_at - sent) / 2))
+        )
+        for claim_state, reply in zip(claim_states, replies, strict=True):
+            claim_state.unknown |= isinstance(reply, Exception) and not isinstance(reply, Unavailable)
         for claim_state, reply in zip(claim_states, replies, strict=True):
             if isinstance(reply, Exception):
-                claim_state.unknown |= not isinstance(reply, Unavailable)
-                statuses.append(await self.enter(claim_state, False))
+                statuses.append(await self.enter(claim_state, nowait, give_up_at))
             else:
-                statuses.append(await self._entered(claim_state, sent, reply, False, NEVER_S))
+                statuses.append(await self._entered(claim_state, sent, reply, nowait, give_up_at))
         return statuses
 
     async def renew_one(self, claim_state: ClaimState, give_up_at: float = NEVER_S) -> ClaimStatus:
@@ -323,25 +326,22 @@ class Session(EngineClient):
             raise LeaseLost(lost_message(claim_state))
         renewer.end(claim_state, "released")
 
-    async def release_many(self, claim_states: Sequence[ClaimState]) -> None:
-        """Release many leases in one batch. Those that fail are retried in the background."""
+    async def release_many(self, claim_states: Sequence[ClaimState]) -> list[ClaimState]:
+        """Release leases in one batch, or else in the background. Return those that the engine no longer had."""
         forks.check()
         now = self.runtime.now()
         due: list[ClaimState] = []
-        for claim_state in claim_states:
-            if not self.renewer.remove(claim_state):
-                continue
-            if claim_state.is_over(now):
-                self.renewer.end_as_lost(claim_state, "it expired")
-                continue
-            self.renewer.end_and_release(claim_state, now + CLEANUP_S)
-            due.append(claim_state)
-        requests = [
-            self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
-            for claim_state in due
-        ]
         try:
-            replies = await self.runtime.call_many(requests, self.patience_s / 2)
+            for claim_state in claim_states:
+                if not self.renewer.remove(claim_state):
+                    continue
+                if claim_state.is_over(now):
+                    self.renewer.end_as_lost(claim_state, "it expired")
+                    continue
+                due.append(claim_state)
+                self.renewer.end_and_release(claim_state, now + CLEANUP_S)
+            requests = [self.engine.leave(one.turnstile, one.claim.id, one.needs_tombstone) for one in due]
+            replies = await self.runtime.call_many(requests, self.patience_s / 2) if due else []
         except BaseException:
             for claim_state in due:
                 claim_state.unknown = True
@@ -353,6 +353,7 @@ class Session(EngineClient):
                 self.renewer.release_later(claim_state, now)
             else:
                 self.renewer.confirm_release(claim_state)
+        return [claim_state for claim_state, reply in zip(due, replies, strict=True) if not reply]
 
     async def undo(self, claim_state: ClaimState, patience_s: float = CLEANUP_S) -> None:
         """Withdraw a claim after its acquisition failed or was interrupted, since the engine may still have it.

@@ -10,6 +10,7 @@ from .group import Group, Health, MemberLease
 from .lease import Lease, StickyLease
 from .lifetime import whoami
 from .lock import Lock, RWLock
+from .lock_set import Leases, LockSet
 from .once import Once, OncePer
 from .parties import Barrier, Latch, WorkerId
 from .partitions import PartitionLease, Partitions, Share
@@ -26,7 +27,9 @@ __all__ = [
     "Latch",
     "Leadership",
     "Lease",
+    "Leases",
     "Lock",
+    "LockSet",
     "MemberLease",
     "Once",
     "OncePer",

@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import Self
 
 from .._runtime.threads import drive
-from ..core.locks import detaching
+from ..core.locks import detaching, extending
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
 from ..errors import LeaseLost
@@ -27,6 +27,17 @@ class Lease(LeaseBase):
         A second call does nothing. Raises `LeaseLost` if the lease was lost before.
         """
         drive(self._session.release(self._claim_state))
+
+    def extend(self, seconds: float) -> None:
+        """Let a lease with ``renew=False`` or ``max_hold_s`` last for at least ``seconds`` from now.
+
+        The lease is renewed until then, for ``ttl_s`` at a time, so a dead holder blocks nobody for longer. The call
+        never shortens a lease, and returns when the engine has confirmed it.
+
+        Raises `LeaseLost` if the lease has ended, and `Unavailable` if the engine does not answer. The renewal is
+        then repeated in the background.
+        """
+        drive(extending.extend(self._session, (self,), seconds))
 
     def detach(self) -> str:
         """Stop renewing this lease, and return a string with which another process can take it over.

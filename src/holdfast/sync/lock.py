@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar
 
 from .._runtime.threads import drive
 from ..core.lease_holder import Acquisition
+from ..core.locks import claimants
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
+from ..core.locks.claimants import Claimant
 from ..core.locks.kept_lease import StickyUse
 from ..core.locks.names import call_namer, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
@@ -136,6 +138,18 @@ class Lock:
         lease, last = leases.pop_held(self._client.session, self._spec)
         if last:
             lease.release()
+
+    def holders(self) -> list[Claimant]:
+        """Return who holds this lock; for a read-write lock, on either side.
+
+        This is a look, which may be outdated when it returns: show it or log it, but decide by `try_acquire`.
+        Raises `Unavailable` if the engine does not answer.
+        """
+        return drive(claimants.look(self._client.session, self._spec.turnstile, admitted=True))
+
+    def waiters(self) -> list[Claimant]:
+        """Return who is in this lock's queue, the next first. Like `holders`, this may be outdated when it returns."""
+        return drive(claimants.look(self._client.session, self._spec.turnstile, admitted=False))
 
     def __enter__(self) -> Lease:
         session, key = self._client.session, self._spec.key

@@ -145,7 +145,8 @@ class Step:
             waits_s = -1 if outcome.check_in_s == float("inf") else round(outcome.check_in_s / 1000)
             return outcome._replace(token=self.rank(side, outcome.token), check_in_s=waits_s)
         if isinstance(outcome, Snapshot):
-            return [view._replace(token=self.rank(side, view.token), age_s=0, remaining_s=0) for view in outcome.claims]
+            times: Any = {"age_s": 0, "remaining_s": 0, "waited_s": 0}
+            return [view._replace(token=self.rank(side, view.token), **times) for view in outcome.claims]
         if isinstance(outcome, list):  # turnstiles; a semaphore whose size changes may show that of a former claim
             return [(one.address, one.resizable or one.capacity, one.announces) for one in outcome]
         return outcome

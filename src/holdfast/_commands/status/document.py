@@ -59,6 +59,7 @@ def claim_as_dict(claim: ClaimView) -> dict[str, Any]:
         "weight": claim.weight,
         "admitted": claim.admitted,
         "age_s": round(claim.age_s, 3),
+        "held_s": round(claim.held_s, 3),
         "remaining_s": round(claim.remaining_s, 3),
         "id": claim.id,
     }

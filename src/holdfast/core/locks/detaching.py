@@ -62,7 +62,7 @@ async def let_go(session: Session, claim_state: ClaimState) -> None:
     except BaseException:
         # The lease stays ours. Its next renewal tells the engine the inbox again.
         claim_state.claim = claim_state.claim._replace(inbox=inbox)
-        if helper is not None:
+        if helper is not None and claim_state.is_renewed:
             helper.add(claim_state)
         raise
     if status.state is State.GONE:
@@ -80,7 +80,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     if claim_state.ticket is not None:
         terms["ticket"] = claim_state.ticket.claim.id
     if claim_state.max_hold_s is not None:
-        terms |= {"max_hold_s": claim_state.max_hold_s, "hold_s": claim_state.hold_until - session.runtime.now()}
+        hold_s = claim_state.hold_until - session.runtime.now()  # more than `max_hold_s` after an extension
+        terms |= {"max_hold_s": max(claim_state.max_hold_s, hold_s), "hold_s": hold_s}
     claim, turnstile = claim_state.claim, claim_state.turnstile
     # Earlier versions refuse more fields. They read the last as "renew the lease", so `terms` must never be empty.
     fields = [session.engine.identity, turnstile.kind, turnstile.name, turnstile.capacity, claim.id, claim.weight,

@@ -62,6 +62,10 @@ class StickyUse:
     def deadline(self) -> float:
         return self.claim_state.deadline
 
+    @property
+    def hold_until(self) -> float:
+        return self.claim_state.hold_until
+
     def is_over(self, now: float) -> bool:
         return self.claim_state.is_over(now)
 
@@ -168,7 +172,8 @@ class KeptLease:
                 # The caller's release then raises `LeaseLost` if the lease was lost.
                 return claim_state
             now = self._session.runtime.now()
-            if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
+            is_extended = claim_state.extenders is not None  # so it no longer ends as its options say
+            if self.claim_state is not claim_state or now >= self.yield_at or is_extended or claim_state.is_over(now):
                 self._pass_on(None)
                 return claim_state
             claim_state.hold_until = NEVER_S

@@ -11,6 +11,7 @@ from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
 from ...model import NEVER_S, State
 from ..claim_state import ClaimState
 from ..session import Session, lost_message
+from .claimants import report_wait
 from .options import LockSpec, check_timeout, deadline
 from .waiting import Strategy, timeout_of
 
@@ -47,6 +48,8 @@ async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy,
         await session.undo(claim_state)
         raise
     session.mark_held(claim_state)
+    if claim_state.waited:
+        report_wait(session, claim_state)
 
 
 async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
@@ -206,11 +209,11 @@ class LeaseBase(OneInProcess):
 
     @property
     def remaining_s(self) -> float:
-        """How many seconds the lease lasts without further renewals; 0 if it has ended."""
+        """How many seconds the lease lasts without further renewals or `extend`; 0 if it has ended."""
         now = self._session.runtime.now()
         if self._claim_state.ended or self._claim_state.is_over(now):
             return 0.0
-        return self._claim_state.deadline - now
+        return max(0.0, min(self._claim_state.deadline, self._claim_state.hold_until) - now)
 
     @property
     def wanted(self) -> bool:

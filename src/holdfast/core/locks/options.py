@@ -42,7 +42,7 @@ class LockOptions(CommonLockOptions, total=False):
     - ``ttl_s``: the length of the lease in seconds, 15 by default. If the holder dies or loses contact with the engine,
       it keeps the lock for up to this long.
     - ``renew``: renew the lease in the background, three times per ``ttl_s``. With ``renew=False``, the lease ends
-      ``ttl_s`` seconds after it was acquired.
+      ``ttl_s`` seconds after it was acquired, unless you call `Lease.extend`.
     - ``max_hold_s``: end the lease after this time, even if it could be renewed, in case the holder is stuck.
     - ``strategy``: how to wait: `Queue` (the default), `Spin`, `Poll`, `Backoff` or `Adaptive`.
     - ``reentrant``: let the work that holds the lock acquire it again, but no other request or job of its thread.
@@ -56,7 +56,7 @@ class LockOptions(CommonLockOptions, total=False):
       the token cannot protect an external resource such as your database.
     - ``batch_s``: (with ``sticky``) for how many seconds this client may keep reusing the lock while another
       client waits. 0 by default.
-    - ``payload``: your own bytes, stored with the lease. ``holdfast status --json`` shows them beside the holder.
+    - ``payload``: your own bytes, stored with the lease. `Lock.holders` and ``holdfast status --json`` show them.
     """
 
     on_busy: OnBusy
@@ -203,6 +203,11 @@ def check_timeout(timeout_s: float | None) -> None:
     """Raise `Misuse` unless ``timeout_s`` is None or a number of seconds."""
     if timeout_s is not None and not (_is_number(timeout_s) and timeout_s >= 0):
         raise Misuse(f"timeout_s must be 0 seconds or more, or None to wait for ever, not {shown(timeout_s)}")
+
+
+def check_extension(seconds: float) -> None:
+    if not (_is_number(seconds) and 0 < seconds < math.inf):
+        raise Misuse(f"extend() takes a finite number of seconds above 0, not {shown(seconds)}")
 
 
 def deadline(runtime: Runtime, timeout_s: float | None) -> float:

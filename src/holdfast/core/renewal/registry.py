@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable
 
 from ... import model
-from ..._runtime.interface import Runtime
+from ..._runtime.interface import Mailbox, Runtime
 from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal, State
 from ..claim_state import ClaimState, confirms
@@ -100,6 +100,8 @@ class ClaimRegistry(ABC):
         self.acknowledge(claim_state, sent, status)
         if self.helper is not None:
             self.helper.update(claim_state)
+        if claim_state.extenders:
+            _nudge(claim_state.extenders)
         if status.state is State.ADMITTED:
             if claim_state.admitted:
                 claim_state.report("renewed")
@@ -176,8 +178,9 @@ class ClaimRegistry(ABC):
         if claim_state.observer is not None:
             claim_state.observer.on_ended(claim_state)
         if claim_state.end_mailboxes:
-            for mailbox in list(claim_state.end_mailboxes):
-                mailbox.post(Signal(model.NUDGE))
+            _nudge(claim_state.end_mailboxes)
+        if claim_state.extenders:
+            _nudge(claim_state.extenders)
         if claim_state.life is not None:
             step = "gave_up" if how == "given up" else how
             claim_state.report("handed_over" if how == "released" and claim_state.wanted else step, why)
@@ -240,3 +243,8 @@ class ClaimRegistry(ABC):
                 self.end(claim_state, "released", why)
         finally:
             self.release_later(claim_state, due)
+
+
+def _nudge(mailboxes: list[Mailbox]) -> None:
+    for mailbox in list(mailboxes):
+        mailbox.post(Signal(model.NUDGE))

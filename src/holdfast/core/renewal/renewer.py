@@ -169,9 +169,8 @@ class Renewer(ClaimRegistry):
             else:
                 self.lose(claim_state, "no renewal succeeded in time")
         elif now >= claim_state.hold_until:
-            self.lose(
-                claim_state, f"the lock was held for longer than its option max_hold_s={claim_state.max_hold_s} allows"
-            )
+            limit = f"its option max_hold_s={claim_state.max_hold_s}" if claim_state.extenders is None else "extend()"
+            self.lose(claim_state, f"the lock was held for longer than {limit} allows")
             self.release_later(claim_state, now)
         elif (
             now >= claim_state.release_at

@@ -49,6 +49,7 @@ class QueueEntry(NamedTuple):
     wanted: bool = False
     renewals: int = 0
     renewal: Renewal = NEW_RENEWAL
+    waited_s: float = 0.0
 
 
 class Tombstone(NamedTuple):
@@ -175,6 +176,7 @@ class QueueChange:
                 entry.claim.payload,
                 now - entry.entered_at,
                 entry.ends_at - now,
+                entry.waited_s,
             )
             for entry in self.claims.values()
         )
@@ -195,7 +197,7 @@ class QueueChange:
         count = rule.admitted((entry.claim.weight, entry.capacity) for entry in entries)
         new = [entry for entry in entries[:count] if not entry.admitted]
         for entry in new:
-            self.claims[entry.claim.id] = entry._replace(admitted=True)
+            self.claims[entry.claim.id] = entry._replace(admitted=True, waited_s=self._moment.now - entry.entered_at)
         if count < len(entries):
             self.mark_wanted()
         self.signals += [(entry.claim.inbox, Signal(model.ADMITTED, entry.claim.id)) for entry in new]

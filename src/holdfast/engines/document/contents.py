@@ -137,6 +137,8 @@ def _dump_entry(entry: QueueEntry, shift_s: float) -> dict[str, Any]:
         fields["payload"] = _pack(claim.payload)
     if entry.admitted:
         fields["admitted"] = True
+    if entry.waited_s:
+        fields["waited"] = round(entry.waited_s, 3)
     if entry.wanted:
         fields["wanted"] = True
     if entry.renewals:
@@ -194,6 +196,7 @@ def _load_entry(fields: dict[str, Any], known: QueueState, reading: Reading, shi
         fields.get("wanted", False),
         renewals,
         renewal,
+        fields.get("waited", 0.0),
     )
 
 

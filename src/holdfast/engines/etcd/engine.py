@@ -58,6 +58,7 @@ class EtcdEngine:
             max_value_bytes=MAX_VALUE_BYTES,
             # Only the claim's own client can renew its etcd lease.
             renewed_by_any=False,
+            times_waits=False,
         )
 
     def blocking_link(self) -> BlockingLink:

@@ -41,7 +41,8 @@ def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimVi
     # The etcd lease is shared, and may be longer than this claim's TTL.
     remaining_s = min(claim.ttl_s, float(lease_remaining_s))
     payload = base64.b64decode(details["payload"])
-    return ClaimView(details["id"], claim.token, claim.weight, admitted, details["owner"], payload, age_s, remaining_s)
+    times_s = age_s, remaining_s, details.get("waited_s", 0.0)
+    return ClaimView(details["id"], claim.token, claim.weight, admitted, details["owner"], payload, *times_s)
 
 
 def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnstile]]:

@@ -127,7 +127,8 @@ class QueuedClaim(NamedTuple):
     capacity: int
     ttl_s: float
     announces: bool
-    # The revision of the last write. Once created, the key is written again only to attach an etcd lease.
+    # The revision of the last write. Once created, the key is written again only to attach an etcd lease, or
+    # to note how long it waited.
     changed: int
     # After a keys-only read, etcd may report 0 here.
     lease: int

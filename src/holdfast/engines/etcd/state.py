@@ -102,8 +102,8 @@ class OwnClaim:
     """A claim of this client."""
 
     __slots__ = (
-        "admitted", "admitted_if", "changed", "end", "expired", "id", "key", "keys", "lease", "leaving", "seen",
-        "slot", "token", "unchanged", "waited", "waits_if", "wanted", "watches",
+        "admitted", "admitted_if", "changed", "end", "expired", "id", "key", "keys", "lease", "leaving", "noted",
+        "seen", "slot", "token", "unchanged", "waited", "waits_if", "wanted", "watches",
     )  # fmt: skip
 
     def __init__(self, keys: TurnstileKeys, id: str, queued: QueuedClaim, lease: EtcdLease) -> None:
@@ -119,6 +119,7 @@ class OwnClaim:
         self.expired = False  # whether its key is being deleted because it was not renewed in time
         self.leaving = False  # whether a request to delete its key was sent
         self.waited = False
+        self.noted = False  # whether its key tells how long it waited
         self.admitted = False
         self.wanted = False
         self.unchanged: Unchanged | None = None

@@ -36,6 +36,7 @@ from .requests import (
     txn,
 )
 from .state import TRIES, EtcdLease, LinkState, Operation, OwnClaim, Unchanged, now
+from .waits import note_waits
 from .watcher import ClaimWatcher
 
 
@@ -248,6 +249,7 @@ class TurnstileOperations:
         for turnstile, claim in items:
             if (own := state.own_claim(turnstile, claim.id)) and claim.inbox:
                 own.renew(now())
+        yield from note_waits(state, items)
         # The member that confirms a renewal may have lost the leadership. The renewal is then repeated.
         for _ in range(TRIES):
             leases: dict[int, EtcdLease] = {}

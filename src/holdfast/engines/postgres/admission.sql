@@ -6,7 +6,7 @@
 -- schema created by that release lacks the column claim.capacity and the file turns.sql, and its functions refuse a
 -- different capacity. The first newer client that owns an outdated schema upgrades it. It adds the column and installs
 -- this file and turns.sql (see `extension` in schema.py). After a change of either, raise the number
--- of the function `revision_3`.
+-- of the function `revision_4`.
 
 -- Return the status of the claim with the token `p_token`, as four numbers separated by spaces:
 --   1. the state: 1 for admitted, 2 for waiting
@@ -46,6 +46,14 @@ BEGIN
   RETURN '2 ' || p_token || ' 0 ' || greatest(0, until - now);
 END $$;
 
+-- Move a claim's `since` to the time of its admission. Its token still tells when it entered. Callers skip this after a
+-- wait of less than 0.1 s, which spares quick hand-overs a write.
+CREATE OR REPLACE FUNCTION @schema@.note_admission(p_turnstile bigint, p_token bigint, now bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+  UPDATE @schema@.claim SET since = now WHERE turnstile = p_turnstile AND token = p_token;
+END $$;
+
 -- Admit the waiting claims that now fit, in token order, and notify their clients. Call this after removing a claim.
 -- The notification starts with 'b' if others are still waiting, and otherwise with 'a'.
 --
@@ -59,6 +67,7 @@ DECLARE
   before bigint := s.frontier;
   count bigint := 0;
   due bigint;
+  now bigint := @schema@.now_us();
   inboxes text[] := '{}';
   ids bytea[] := '{}';
 BEGIN
@@ -71,6 +80,7 @@ BEGIN
     s.waiting := s.waiting - 1;
     s.frontier := c.token;
     count := count + 1;
+    IF now - c.token > 100000 THEN PERFORM @schema@.note_admission(s.id, c.token, now); END IF;
     IF c.inbox <> '' THEN
       inboxes := inboxes || ltrim(c.inbox, '+');
       ids := ids || c.id;

@@ -245,6 +245,7 @@ def _status(state: bytes, token: bytes, wanted: bytes, look_in: bytes) -> ClaimS
 
 
 def _view(row: BinaryRow) -> ClaimView:
+    waited_s = max(0, row.number_at(9)) / 1e6
     return ClaimView(
         id=row.octets(1).decode(),
         token=row.number_at(2),
@@ -252,8 +253,9 @@ def _view(row: BinaryRow) -> ClaimView:
         admitted=row.truth(4),
         owner=row.octets(5).decode(),
         payload=row.octets(6),
-        age_s=row.number_at(7) / 1e6,
+        age_s=row.number_at(7) / 1e6 + waited_s,
         remaining_s=row.number_at(8) / 1e6,
+        waited_s=waited_s,
     )
 
 

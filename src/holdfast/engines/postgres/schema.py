@@ -44,7 +44,10 @@ class Statement:
 ENTER = Statement("enter", (BYTEA, BYTEA, BOOL, INT8, INT8, INT8, TEXT, TEXT, BOOL, BYTEA, BYTEA))
 LEAVE = Statement("leave", (BYTEA, BYTEA, BOOL, INT8))
 RENEW = Statement("renew", (BYTEAS, BYTEAS, INT8S, TEXTS))
-LOOK = Statement("look", (BYTEA,), rows=True)
+LOOK = Statement(
+    "look", (BYTEA,), rows=True, sql="SELECT l.*, now - age - token FROM @schema@.now_us() now, @schema@.look($1) l"
+)
+"""The last column is how long a claim waited: see `note_admission` in admission.sql."""
 LIST = Statement("list", (BYTEA, BYTEA), rows=True)
 PAGE = Statement(
     "page",
@@ -138,7 +141,7 @@ def script(schema: str) -> bytes:
 
 def is_current(schema: str) -> str:
     """Return an SQL expression that is true if the schema has all columns and functions of this release."""
-    return _has(schema, "revision_3()")
+    return _has(schema, "revision_4()")
 
 
 def has_turns(schema: str) -> str:

@@ -227,6 +227,7 @@ BEGIN
         SELECT FROM @schema@.claim c WHERE c.turnstile = p_queue AND c.token = next AND left(c.inbox, 1) = '+'
       );
       IF FOUND THEN
+        IF now - next > 100000 THEN PERFORM @schema@.note_admission(p_queue, next, now); END IF;
         p_stone := length(set_config('synchronous_commit', 'off', true));  -- `leave` explains why this is safe
         RETURN true;
       END IF;
@@ -237,4 +238,4 @@ BEGIN
 END $$;
 
 -- Nobody calls this function. Its name tells clients that the schema has the functions of this file and admission.sql.
-CREATE OR REPLACE FUNCTION @schema@.revision_3() RETURNS void LANGUAGE sql AS '';
+CREATE OR REPLACE FUNCTION @schema@.revision_4() RETURNS void LANGUAGE sql AS '';

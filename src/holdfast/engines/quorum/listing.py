@@ -71,9 +71,9 @@ def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
 
 def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
     number = Counter(int(row[1]) for row in rows).most_common(1)[0][0]
-    age_s, left_s = (max(float(row[at]) for row in rows) / 1000 for at in (5, 6))
+    times_s = (max(0.0, *map(float, column)) / 1000 for column in zip(*(row[5:] for row in rows), strict=True))
     id, _, admitted, owner, payload = rows[0][:5]
-    return ClaimView(id.decode(), number, 1, admitted == 1, owner.decode(), payload, max(0.0, age_s), left_s)
+    return ClaimView(id.decode(), number, 1, admitted == 1, owner.decode(), payload, *times_s)
 
 
 def list_all(

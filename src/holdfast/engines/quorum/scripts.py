@@ -60,7 +60,7 @@ end
 
 -- Store the holder's record, which expires with its lease. `held` is a list of these fields:
 --   1 request id, 2 attempt number, 3 token, 4 TTL, 5 time of the grant, 6 end of the lease, 7 notification channel,
---   8 owner, 9 payload, 10 whether another client wants the lock
+--   8 owner, 9 payload, 10 whether another client wants the lock, 11 how long it waited, if known
 local function store(key, held)
   call('SET', key, pack(held), 'PX', math.max(1, math.ceil(held[6] - now)))
 end
@@ -199,9 +199,10 @@ if held or is_kept(w, c, id) then
 end
 local number = number_of(shard) + 1
 raise(shard, number)
+local waited = now - (waiter(c, id) or {0, now})[2]
 forget(w, c, id)
 local wanted = call('ZCARD', w) > 0 and 1 or 0
-store(h, {id, attempt, number, ttl, now, now + ttl, channel, owner, payload, wanted})
+store(h, {id, attempt, number, ttl, now, now + ttl, channel, owner, payload, wanted, waited})
 return string.format('G %.0f %d', number, wanted)
 """,
 )
@@ -321,13 +322,13 @@ local held = holder(KEYS[3])
 local reply = {}
 if held then
   reply[1] = {held[1], string.format('%.0f', held[3]), 1, held[8], held[9],
-    string.format('%.3f', now - held[5]), string.format('%.3f', held[6] - now)}
+    string.format('%.3f', now - held[5] + (held[11] or 0)), string.format('%.3f', held[6] - now), held[11] or 0}
 end
 for _, id in ipairs(call('ZRANGE', KEYS[4], 0, -1)) do
   local one = waiter(KEYS[5], id)
   if one and not (held and held[1] == id) then
     reply[#reply + 1] = {id, '0', 0, one[5], one[6],
-      string.format('%.3f', now - one[2]), string.format('%.3f', one[3] - now)}
+      string.format('%.3f', now - one[2]), string.format('%.3f', one[3] - now), 0}
   end
 end
 return reply

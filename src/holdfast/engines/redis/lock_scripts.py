@@ -34,8 +34,8 @@ The long form is used whenever the hash has to store more, for example a waiter.
     x<id>   a tombstone: 1 if it was in the queue, else 0, followed by the time when it expires
 
 A record starts with 16 digits for the time when the lease began or was renewed, and 16 digits for the token. The packed
-TTL, notification channel, owner and payload follow. Times are strings of microseconds since 1970. They all have the
-same length, so they can be compared without converting them to numbers.
+TTL, notification channel, owner and payload follow, and for a holder that has waited, the time of its admission. Times
+are strings of microseconds since 1970. They all have the same length, so they can be compared as they are.
 
 A waiter whose lease has expired is removed when its turn comes, or when the waiter behind it asks for its status.
 
@@ -109,7 +109,8 @@ local function pass_on()
     if since > now then since = now end
     if left_ms(since, length) > 0 then
       holder, start, span, wanted = next, since, length, first == '' and '0' or '1'
-      call('HSET', h, 'o', holder, 'f', start, 'd', span, 'w', wanted, 'y', first, 'z', last, 'e', '')
+      call('HSET', h, 'o', holder, 'f', start, 'd', span, 'w', wanted, 'y', first, 'z', last, 'e', '',
+        'c' .. holder, text .. cmsgpack.pack(now))
       tell(channel, (first == '' and 'a' or 'b') .. holder)
       return
     end
@@ -323,13 +324,16 @@ if ARGV[2] == '0' then
     is = call('HMGET', KEYS[1], 'c' .. next, 'n' .. next)
     local record, behind = is[1], is[2]
     local length, channel = cmsgpack.unpack(record:sub(33))
+    local time = call('TIME')
+    record = record .. cmsgpack.pack(time[1] .. ('00000' .. time[2]):sub(-6))
     if behind then
       call('HDEL', KEYS[1], 'c' .. holder, 'n' .. next, 'p' .. behind)
-      call('HSET', KEYS[1], 'o', next, 'f', record:sub(1, 16), 'd', length, 'y', behind)
+      call('HSET', KEYS[1], 'o', next, 'f', record:sub(1, 16), 'd', length, 'y', behind, 'c' .. next, record)
       redis.pcall('PUBLISH', channel, 'b' .. next)
     else
       call('HDEL', KEYS[1], 'c' .. holder)
-      call('HSET', KEYS[1], 'o', next, 'f', record:sub(1, 16), 'd', length, 'w', '0', 'y', '', 'z', '', 'e', '')
+      call('HSET', KEYS[1], 'o', next, 'f', record:sub(1, 16), 'd', length, 'w', '0', 'y', '', 'z', '', 'e', '',
+        'c' .. next, record)
       redis.pcall('PUBLISH', channel, 'a' .. next)
     end
     return 1
@@ -392,8 +396,8 @@ if not missing then return table.concat(replies, ' ') end
 -- Return the record `text` with its lease restarted now. `changed` is the packed TTL and notification channel to use.
 local function renewed(text, changed)
   if string.sub(text, 33, 32 + #changed) == changed then return now .. string.sub(text, 17) end
-  local _, token, _, _, owner, payload = parse(text)
-  return now .. token .. changed .. cmsgpack.pack(owner, payload)
+  local _, token, _, _, owner, payload, admitted = parse(text)
+  return now .. token .. changed .. cmsgpack.pack(owner, payload) .. (admitted and cmsgpack.pack(admitted) or '')
 end
 
 -- Set fields of the lock's hash. A server that is out of memory refuses HSET as a script's first write. In that case,
@@ -480,9 +484,9 @@ local found, layout = claims(KEYS[1])
 if layout then return 'L ' .. layout end
 local reply = {#found > 0 and 1 or 0}
 for _, one in ipairs(found) do
-  local _, token, length, _, owner, payload = parse(one[2])
+  local _, token, length, _, owner, payload, admitted = parse(one[2])
   reply[#reply + 1] = {one[1], token, 1, one[4], owner, payload, string.format('%.3f', (now - token) / 1000),
-    string.format('%.3f', left_ms(one[3], length))}
+    string.format('%.3f', left_ms(one[3], length)), math.floor(((admitted or token) - token) / 1000)}
 end
 return reply
 """,

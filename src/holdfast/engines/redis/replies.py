@@ -67,11 +67,9 @@ def parse_snapshot(turnstile: Turnstile, reply: Any) -> Snapshot:
     return Snapshot(turnstile.kind, turnstile.name, capacity, tuple(views))
 
 
-def _view(
-    id: bytes, token: bytes, weight: int, admitted: int, owner: bytes, payload: bytes, age_ms: bytes, left_ms: bytes
-) -> ClaimView:
-    age_s, remaining_s = max(0.0, float(age_ms) / 1000), float(left_ms) / 1000
-    return ClaimView(id.decode(), int(token), weight, admitted == 1, owner.decode(), payload, age_s, remaining_s)
+def _view(id: bytes, token: bytes, weight: int, admitted: int, owner: bytes, payload: bytes, *ms: bytes) -> ClaimView:
+    times_s = (max(0.0, float(one) / 1000) for one in ms)
+    return ClaimView(id.decode(), int(token), weight, admitted == 1, owner.decode(), payload, *times_s)
 
 
 def parse_cell_reply(reply: Any) -> CellReply:

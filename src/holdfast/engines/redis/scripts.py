@@ -95,6 +95,7 @@ end
 
 -- Return the fields of the claim `id`: token, weight, TTL, arrival time, notification channel, owner and
 -- payload. A request for a semaphore also has the capacity that its client stated.
+-- Then comes, once a waiter is admitted, how many ms it waited.
 local function record(s, id)
   return unpack(call('HGET', s.h, 'c' .. id))
 end
@@ -185,6 +186,8 @@ local function admit(s)
       break
     end
     call('ZADD', s.a, ends, id)
+    local _, _, _, since, _, owner, payload, capacity = record(s, id)
+    call('HSET', s.h, 'c' .. id, pack(token, weight, ttl, since, channel, owner, payload, capacity, now - since))
     call('ZREM', s.w, id)
     call('ZREM', s.e, id)
     s.load, s.admitted, s.waiting, s.top = s.load + weight, s.admitted + 1, s.waiting - 1, token
@@ -363,11 +366,10 @@ for i = 1, #ARGV / 3 do
   call('HDEL', KEYS[5 * i - 4], '')
   local s, claim = fetch(5 * i - 5, id)
   if claim then
-    local token, weight, old_ttl, since, old_channel, owner, payload, capacity = unpack(claim)
+    local token, weight, old_ttl, since, old_channel, owner, payload, capacity, waited = unpack(claim)
     claim = nil
     if ttl ~= old_ttl or channel ~= old_channel then
-      claim = pack(token, weight, ttl, since, channel, owner, payload)
-      if capacity then claim = claim .. pack(capacity) end
+      claim = pack(token, weight, ttl, since, channel, owner, payload, capacity, waited)
     end
     local admitted = s.waiting == 0 or call('ZSCORE', s.a, id)
     call('ZADD', admitted and s.a or s.e, now + ttl, id)
@@ -405,10 +407,10 @@ for i = 1, #fields, 2 do
   local id = string.sub(fields[i], 2)
   local one = ends[id]
   if one and one[2] > now and string.sub(fields[i], 1, 1) == 'c' then
-    local token, weight, _, since, _, owner, payload, capacity = unpack(fields[i + 1])
+    local token, weight, _, since, _, owner, payload, capacity, waited = unpack(fields[i + 1])
     if capacity and token > newest then newest, reply[1] = token, capacity end
     reply[#reply + 1] = {id, string.format('%.0f', token), weight, one[1], owner, payload,
-      string.format('%.3f', now - since), string.format('%.3f', one[2] - now)}
+      string.format('%.3f', now - since), string.format('%.3f', one[2] - now), math.floor(waited or 0)}
   end
 end
 return publish(reply)

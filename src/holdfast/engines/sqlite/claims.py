@@ -34,6 +34,9 @@ SELECT capacity, announces, load, frontier, wanted,
     (SELECT ends FROM claim INDEXED BY claim_ends WHERE turnstile = ?1 ORDER BY ends LIMIT 1)
 FROM turnstile WHERE address = ?1
 """
+_NOTE_ADMISSIONS = """
+INSERT OR REPLACE INTO admission SELECT token, ? FROM claim WHERE turnstile = ? AND token > ? AND token <= ?
+"""
 _RESIZABLE = f"{model.RESIZABLE}:"
 _WAITING = "SELECT token, weight, id, inbox, ends, NULL FROM claim WHERE turnstile = ? AND token > ? ORDER BY token"
 _WAITING_WITH_SIZES = """
@@ -130,6 +133,8 @@ class ClaimsTransaction:
             load, frontier = load + weight, token
             admitted.append((inbox, claim_id))
         waiting.close()
+        if admitted:
+            db.execute(_NOTE_ADMISSIONS, (self.now, address, stored.frontier, frontier))
         for token in dead:
             db.execute("DELETE FROM claim WHERE turnstile = ? AND token = ?", (address, token))
             db.execute("DELETE FROM size WHERE turnstile = ? AND token = ?", (address, token))

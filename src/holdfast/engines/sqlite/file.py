@@ -72,13 +72,18 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 ) WITHOUT ROWID;
 """
 
-# The capacity of each waiter of a semaphore. A separate table keeps the file compatible with older releases.
-SIZES = """
+# The capacity of each waiter of a semaphore, and when a waiter was admitted. Separate tables keep the file compatible
+# with older releases, for which the trigger works too.
+ADDITIONS = (
+    """
 CREATE TABLE IF NOT EXISTS size (
     turnstile TEXT NOT NULL, token INTEGER NOT NULL, capacity INTEGER NOT NULL,
     PRIMARY KEY (turnstile, token)
 ) WITHOUT ROWID
-"""
+""",
+    "CREATE TABLE IF NOT EXISTS admission (token INTEGER PRIMARY KEY, at REAL NOT NULL)",
+    "CREATE TRIGGER IF NOT EXISTS gone AFTER DELETE ON claim BEGIN DELETE FROM admission WHERE token = old.token; END",
+)
 
 
 PAGE_BYTES = 2048
@@ -150,7 +155,8 @@ def prepare_tables(connection: sqlite3.Connection, path: Path, boot: str) -> Non
     layout = _pragma(connection, "user_version")
     if layout != LAYOUT:
         raise other_layout(str(path), layout, LAYOUT)
-    connection.execute(SIZES)
+    for addition in ADDITIONS:
+        connection.execute(addition)
     _clear_after_reboot(connection, boot)
 
 
@@ -171,7 +177,8 @@ def open_empty() -> sqlite3.Connection:
     """Return a connection to an empty database in memory, which stands in for a file that is missing."""
     connection = sqlite3.connect(":memory:", timeout=0, isolation_level=None, check_same_thread=False)
     _create(connection, clock.boot_id())
-    connection.execute(SIZES)
+    for addition in ADDITIONS:
+        connection.execute(addition)
     return connection
 
 

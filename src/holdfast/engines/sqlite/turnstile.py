@@ -12,6 +12,10 @@ from .claims import ClaimsTransaction, Row, StoredTurnstile
 
 PAGE = 1000
 """The most turnstiles read for one page of a listing."""
+_LOOK = """
+SELECT id, token, weight, owner, payload, ?1 - since, ends - ?1, coalesce(at - since, 0.0)
+FROM claim LEFT JOIN admission USING (token) WHERE turnstile = ?2 ORDER BY token
+"""
 _COUNT = "SELECT coalesce(sum(token <= ?1), 0), coalesce(sum(token > ?1), 0) FROM claim WHERE turnstile = ?2"
 
 SWEEP_EVERY = 128
@@ -96,11 +100,8 @@ class TurnstileTransaction(ClaimsTransaction):
         if stored is None:
             return Snapshot(turnstile.kind, turnstile.name, 0)
         views = tuple(
-            ClaimView(id, token, weight, token <= stored.frontier, owner, payload, self.now - since, ends - self.now)
-            for id, token, weight, owner, payload, since, ends in self.db.execute(
-                "SELECT id, token, weight, owner, payload, since, ends FROM claim WHERE turnstile = ? ORDER BY token",
-                (address,),
-            )
+            ClaimView(id, token, weight, token <= stored.frontier, *rest)
+            for id, token, weight, *rest in self.db.execute(_LOOK, (self.now, address))
         )
         return Snapshot(turnstile.kind, turnstile.name, self._latest_capacity(address, stored), views)
 

@@ -57,6 +57,7 @@ class ZooKeeperEngine:
             max_value_bytes=MAX_VALUE_BYTES,
             ttl_s=self.target.ttl_s,
             renewed_by_any=False,
+            times_waits=False,
         )
 
     def blocking_link(self) -> BlockingLink:

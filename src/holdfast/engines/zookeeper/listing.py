@@ -36,7 +36,7 @@ def look(state: SessionState, turnstile: Turnstile) -> Operation[Snapshot]:
             found[path] = state.contents[path] = state.checked(reply, wrote=False)
     admitted, now = queue.admitted, wall()
     views = [
-        _view(claim, position < admitted, found[path], now)
+        _view(claim, position < admitted, found[path], now)._replace(waited_s=queue.waited_s(claim.id))
         for position, (claim, path) in enumerate(zip(claims, paths, strict=True))
         if path in found
     ]

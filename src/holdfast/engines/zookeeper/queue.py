@@ -1,11 +1,13 @@
 """The queue of a turnstile, parsed from the names of its znode's children. This module does no I/O.
 
-The names alone decide who is admitted. Each starts with the layout, 1, and there are three kinds:
+The names alone decide who is admitted. Each starts with the layout, 1, and there are four kinds:
 
 - ``1c!CAPACITY!WEIGHT!A!ID!SEQUENCE``: a claim. A is 'a' if the turnstile announces its changes, else '-'. ID is
   percent-encoded, so that it contains no '!' or '/'. ZooKeeper appends SEQUENCE, which gives the order of arrival.
 - ``1x!EXISTED!ID``: a tombstone. EXISTED is 1 if the claim was in the queue when it was released, else 0.
 - ``1w!LAST``: a mark that a failed try-lock leaves for all holders up to the SEQUENCE number LAST.
+- ``1x!0!waited!ID!MS``: how long a holder has waited. Older releases take it for the tombstone of no claim. It cannot
+  be in the claim's own znode, since a write to that admits the next waiter.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from urllib.parse import unquote as unquote
 from ...contract import LAYOUT
 from ...core import turnstile as rule
 from ...errors import other_layout
-from ...model import Claim, Turnstile
+from ...model import Claim, Turnstile, WaitedClaim
 
 _CLAIM, _TOMBSTONE, _WANTED = f"{LAYOUT}c!", f"{LAYOUT}x!", f"{LAYOUT}w!"
 _HALF, _FULL = 1 << 31, 1 << 32
@@ -53,6 +55,10 @@ def tombstone_name(claim_id: str, existed: bool) -> str:
     return f"{_TOMBSTONE}{int(existed)}!{node_name(claim_id)}"
 
 
+def waited_name(claim: WaitedClaim) -> str:
+    return f"{_TOMBSTONE}0!waited!{node_name(claim.id)}!{claim.waited_s * 1000:.0f}"
+
+
 def wanted_name(last: QueuedClaim) -> str:
     """Return the name of the mark that tells the holders up to ``last`` that the turnstile is wanted."""
     return f"{_WANTED}{last.sequence}"
@@ -62,17 +68,20 @@ class ClaimQueue:
     """The claims of a turnstile at one moment, in order of arrival."""
 
     # Long queues are read often, so numbers are parsed only when they are needed.
-    __slots__ = ("_admitted", "_fields", "_marked", "_tombstones", "names", "orphans")
+    __slots__ = ("_admitted", "_fields", "_marked", "_tombstones", "_waits", "names", "orphans")
 
     def __init__(self, children: Iterable[str] = ()) -> None:
         found: list[tuple[int, str, list[str]]] = []
         self._tombstones: dict[str, bool] = {}
+        self._waits: dict[str, str] = {}
         marks: list[tuple[int, str]] = []
         for child in children:
             kind = child[:3]
             fields = child.split("!")
             if kind == _CLAIM:
                 found.append((int(fields[5]), child, fields))
+            elif kind == _TOMBSTONE and len(fields) == 5:
+                self._waits[fields[3]] = child
             elif kind == _TOMBSTONE:
                 self._tombstones[fields[2]] = fields[1] == "1"
             elif kind == _WANTED:
@@ -98,6 +107,7 @@ class ClaimQueue:
             ids.add(fields[4])
             self.names[name] = len(self._fields)
             self._fields.append(fields)
+        self.orphans += [name for id, name in self._waits.items() if id not in ids]
         self._marked: int | None = None
         for mark, name in marks:
             if not self._fields or _distance(mark, int(self._fields[0][5])) > 0:
@@ -123,6 +133,9 @@ class ClaimQueue:
     def find(self, claim_id: str) -> QueuedClaim | None:
         id = node_name(claim_id)
         return next((self.claim(position) for position, fields in enumerate(self._fields) if fields[4] == id), None)
+
+    def waited_s(self, claim_id: str) -> float:
+        return int(self._waits.get(node_name(claim_id), "0").rpartition("!")[2]) / 1000
 
     def tombstone(self, claim_id: str) -> bool | None:
         return self._tombstones.get(node_name(claim_id)) if self._tombstones else None

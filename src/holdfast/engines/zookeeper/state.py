@@ -31,8 +31,8 @@ MAX_NODES = 4096
 class OwnClaim:
     """A claim of this client."""
 
-    __slots__ = ("admitted", "checking", "id", "leaving", "parent", "path", "predecessor", "settled", "token",
-                 "turnstile", "waited", "wanted", "watched", "weight")  # fmt: skip
+    __slots__ = ("admitted", "checking", "id", "leaving", "note", "parent", "path", "predecessor", "settled",
+                 "token", "turnstile", "waited", "wanted", "watched", "weight")  # fmt: skip
 
     def __init__(self, turnstile: Turnstile, id: str, weight: int, parent: str, path: str, token: int) -> None:
         self.turnstile = turnstile
@@ -46,6 +46,7 @@ class OwnClaim:
         self.admitted = False
         # If the claim had to wait, others probably wait too, and its release is made for a fast handover.
         self.waited = False
+        self.note = ""  # the path of the znode that tells how long it waited
         self.wanted = False
         self.leaving = False  # whether a request to delete its znode was sent
         # Whether a read of the queue is in progress.

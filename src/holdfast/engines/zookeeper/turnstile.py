@@ -16,8 +16,8 @@ from typing import Any
 
 from ...core import turnstile as rule
 from ...errors import Misuse, Unavailable
-from ...model import Claim, ClaimStatus, State, Turnstile
-from .queue import ClaimQueue, QueuedClaim, claim_prefix, tombstone_name, wanted_name
+from ...model import Claim, ClaimStatus, State, Turnstile, WaitedClaim
+from .queue import ClaimQueue, QueuedClaim, claim_prefix, tombstone_name, waited_name, wanted_name
 from .requests import (
     CONTAINER,
     EPHEMERAL,
@@ -199,6 +199,8 @@ class TurnstileOperations:
         """Remove a claim, and return whether it was in the queue."""
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
+        if own is not None and own.note:
+            self._session.exchange([Delete(own.note, -1)], ignore)
         # On a retry, a missing claim counts as success, because the first try may have deleted it.
         existed = own is not None and own.leaving
         if own is not None and not tombstone and (yield from self._delete(own)):
@@ -278,6 +280,9 @@ class TurnstileOperations:
         plan: list[tuple[Turnstile, Claim, OwnClaim | None, str]] = []
         for turnstile, claim in items:
             parent, own = state.turnstile_path(turnstile.address), state.own_claim(turnstile, claim.id)
+            if type(claim) is WaitedClaim and own is not None and not own.note and not own.leaving:
+                own.note = f"{parent}/{waited_name(claim)}"
+                self._session.exchange([Create(own.note, b"", state.target.acl, EPHEMERAL)], ignore)
             if own is not None and own.is_member and own.admitted:
                 # If each of n members listed the whole group, a round of renewals would cost O(n²).
                 path = own.path

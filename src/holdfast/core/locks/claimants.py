@@ -1,0 +1,64 @@
+"""Who holds a lock, and who waits for it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ...model import ClaimView, Turnstile, WaitedClaim
+from ..claim_state import ClaimState
+from ..session import Session
+
+LEAST_REPORTED_S, REPORT_AFTER_S = 1.0, 0.1
+"""Which waits a holder reports to an engine that cannot time them, and when. Quick hand-overs thus cost no request."""
+
+
+@dataclass(frozen=True, slots=True)
+class Claimant:
+    """A holder or waiter of a lock, as `Lock.holders` and `Lock.waiters` saw it.
+
+    - ``owner``: the name of its client, ``host:pid`` by default.
+    - ``token``: its fencing token. A waiter's is 0 on a quorum.
+    - ``payload``: the option ``payload`` of its lock.
+    - ``weight``: how many permits it takes. A writer of a read-write lock takes all.
+    - ``waited_s``: how long it has waited, or had to wait.
+    - ``held_s``: how long it has held the lock since; 0 for a waiter.
+    """
+
+    owner: str
+    token: int
+    payload: bytes
+    weight: int
+    waited_s: float
+    held_s: float
+
+
+async def look(session: Session, turnstile: Turnstile, *, admitted: bool) -> list[Claimant]:
+    """Return the holders or the waiters, in the order of the queue."""
+    snapshot = await session.call(session.engine.look(turnstile))
+    views = snapshot.admitted if admitted else snapshot.waiting
+    if admitted and not session.engine.capabilities.times_waits and any(map(_may_report, views)):
+        await session.runtime.sleep(3 * REPORT_AFTER_S)
+        known = {one.token for one in views}
+        views = tuple(
+            one if one.waited_s or one.token in known else one._replace(waited_s=one.age_s)  # it was just admitted
+            for one in (await session.call(session.engine.look(turnstile))).admitted
+        )
+    return [
+        Claimant(one.owner, one.token, one.payload, one.weight, one.age_s - one.held_s, one.held_s) for one in views
+    ]
+
+
+def _may_report(view: ClaimView) -> bool:
+    return not view.waited_s and view.age_s >= LEAST_REPORTED_S
+
+
+def report_wait(session: Session, claim_state: ClaimState) -> None:
+    """Have a new holder's wait stored soon, if the engine cannot time it."""
+    asked_at, now = claim_state.first_sent, claim_state.admitted_at
+    if session.engine.capabilities.times_waits or asked_at is None or claim_state.turnstile.announces:
+        return
+    if now - asked_at >= LEAST_REPORTED_S:
+        claim = WaitedClaim(*claim_state.claim)
+        claim.waited_s, claim_state.claim = now - asked_at, claim
+        claim_state.due = min(claim_state.due, now + REPORT_AFTER_S)
+        session.renewer.reschedule(claim_state)

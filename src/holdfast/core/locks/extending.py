@@ -1,0 +1,70 @@
+"""Moves the end of a lease that lives by its holder's progress.
+
+Only ``hold_until`` moves. The engine sees ordinary renewals with the claim's own TTL, and only their replies move the
+deadline. A longer TTL would be unsafe: a delayed renewal would cut it short, and etcd and ZooKeeper cannot change it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ...errors import LeaseLost, Unavailable
+from ..claim_state import ClaimState, trusted_s
+from ..session import Session, lost_message
+from .lease import LeaseBase, claim_state_of
+from .options import check_extension
+
+
+async def extend(session: Session, leases: Iterable[LeaseBase], seconds: float) -> None:
+    """Let leases last for ``seconds`` from now, and wait for their renewal. Raises `LeaseLost` or `Unavailable`."""
+    check_extension(seconds)
+    session.refuse_fork()
+    asked_at = session.runtime.now()
+    for claim_state in [_move_end(session, lease, asked_at + seconds) for lease in leases]:
+        await _confirm(session, claim_state, asked_at)
+
+
+def _move_end(session: Session, lease: LeaseBase, until: float) -> ClaimState:
+    with session.mutex:  # otherwise a sticky lease could pass to its next user meanwhile
+        claim_state = claim_state_of(session, lease)
+        _refuse_ended(claim_state, session.runtime.now())
+        was_renewed = claim_state.is_renewed
+        end = claim_state.hold_until if was_renewed else min(claim_state.hold_until, claim_state.deadline)
+        claim_state.hold_until = max(end, until)
+        if claim_state.extenders is None:
+            claim_state.extenders = []
+    if (helper := session.renewer.helper) is not None:
+        (helper.update if was_renewed else helper.add)(claim_state)
+    _renew_now(session, claim_state)
+    return claim_state
+
+
+def _renew_now(session: Session, claim_state: ClaimState) -> None:
+    claim_state.due = min(claim_state.due, session.runtime.now())
+    session.renewer.reschedule(claim_state)
+
+
+async def _confirm(session: Session, claim_state: ClaimState, asked_at: float) -> None:
+    """Wait until a renewal has succeeded that was sent at ``asked_at`` or later."""
+    runtime, extenders = session.runtime, claim_state.extenders
+    assert extenders is not None
+    mailbox = runtime.mailbox()
+    extenders.append(mailbox)
+    try:
+        while True:
+            _refuse_ended(claim_state, runtime.now())
+            if claim_state.deadline >= asked_at + trusted_s(claim_state.claim.ttl_s):
+                return
+            _renew_now(session, claim_state)  # again, since the reply to an earlier renewal puts it off
+            if await runtime.wait_signal(mailbox, asked_at + session.patience_s) is None:
+                raise Unavailable(
+                    f"{session.engine.capabilities.engine} did not confirm the lease on "
+                    f"{claim_state.turnstile.address} in time; it is extended only if a later renewal succeeds"
+                )
+    finally:
+        extenders.remove(mailbox)
+
+
+def _refuse_ended(claim_state: ClaimState, now: float) -> None:
+    if claim_state.ended or claim_state.is_over(now) or now >= claim_state.hold_until:
+        raise LeaseLost(lost_message(claim_state, "it expired"))

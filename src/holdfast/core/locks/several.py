@@ -1,0 +1,138 @@
+"""Acquires several locks, all or none.
+
+A client waits for a lock only while it has none with a later name. So no circle of waits can form, and it keeps the
+earlier ones meanwhile, so that it cannot starve.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Generic, TypeVar
+
+from ...contract import Capabilities
+from ...errors import AcquireTimeout, LeaseLost, Misuse, shown
+from ...model import NEVER_S, State, check_name
+from ..claim_state import ClaimState
+from ..engine_client import REQUESTS_AT_ONCE
+from ..session import Session, lost_message
+from . import lease as leases
+from .lease import LeaseBase
+from .options import LockSpec, deadline, mutex, timeout_until
+
+L = TypeVar("L", bound=LeaseBase)
+
+KEY = "several"
+"""The key under which `HeldLeases` has the ``with`` blocks of all sets of locks."""
+
+
+def specs(engine: Capabilities, names: Iterable[str], options: dict[str, Any]) -> tuple[LockSpec, list[LockSpec]]:
+    """Check the arguments of ``locks()``. Return the options, and a spec for each name in the order of acquisition."""
+    if isinstance(names, str | bytes) or not isinstance(names, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise Misuse(f"locks() takes a list of names, not {shown(names)}; for one name, use lock()")
+    for option in ("reentrant", "sticky", "batch_s", "on_busy"):
+        if option in options:
+            raise Misuse(f"the option {option} is for lock(), not for locks(); leave it out")
+    shared = mutex(engine, KEY, options)
+    return shared, [shared.named(name) for name in sorted(set(map(check_name, names)))]
+
+
+class Gathering(Generic[L]):
+    """One attempt to acquire all of ``specs``. ``leases`` has those that it holds so far, in the same order."""
+
+    def __init__(self, session: Session, specs: Sequence[LockSpec], new_lease: Callable[..., L]) -> None:
+        self.leases: list[L] = []
+        self._session, self._specs, self._new_lease = session, specs, new_lease
+        self._claim_states: list[ClaimState] = []
+
+    async def run(self, timeout_s: float | None, *, in_block: bool) -> None:
+        """Acquire all locks. Raises `AcquireTimeout`, `Unavailable` or `Misuse`; the caller must then `give_up`."""
+        session, specs = self._session, self._specs
+        give_up_at = deadline(session.runtime, timeout_s)
+        strategies = [leases.strategy_for(session, spec, timeout_s, in_block=in_block) for spec in specs]
+        try:
+            while True:
+                while len(self.leases) < len(specs) and await self._take_free(give_up_at):
+                    pass
+                if timeout_s == 0 and len(self.leases) < len(specs):
+                    raise AcquireTimeout(f"{specs[len(self.leases)].turnstile.address} is taken by another holder")
+                for index in range(len(self.leases), len(specs)):
+                    claim_state, left_s = self._add(specs[index]), timeout_until(session.runtime, give_up_at)
+                    await leases.acquire(session, claim_state, strategies[index], left_s)
+                if all(lease.is_held for lease in self.leases):
+                    break
+                await self._keep_first(0)
+                if session.runtime.now() >= give_up_at:
+                    raise AcquireTimeout("one of the locks was lost while this client waited for the others")
+        except AcquireTimeout:
+            await self._keep_first(0)
+            raise
+        for spec, claim_state in zip(specs, self._claim_states, strict=True):
+            _limit(session, claim_state, spec)
+
+    def _add(self, spec: LockSpec) -> ClaimState:
+        # Until all locks are there, each is renewed without a limit.
+        claim_state = self._session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, payload=spec.payload)
+        self.leases.append(self._new_lease(self._session, claim_state, spec.on_unsure))
+        self._claim_states.append(claim_state)
+        return claim_state
+
+    async def _take_free(self, give_up_at: float) -> bool:
+        """Ask for a batch of the next locks, and keep those before the first that is taken. Return whether none is."""
+        start = len(self.leases)
+        batch = [self._add(spec) for spec in self._specs[start : start + REQUESTS_AT_ONCE]]
+        statuses = await self._session.enter_many(batch, nowait=True, give_up_at=give_up_at)
+        for claim_state, status in zip(batch, statuses, strict=True):
+            if status.state is State.ADMITTED:
+                self._session.mark_held(claim_state)
+            else:
+                claim_state.report("refused")
+        count = next((index for index, one in enumerate(batch) if not one.admitted), len(batch))
+        await self._keep_first(start + count)
+        return count == len(batch)
+
+    async def _keep_first(self, count: int) -> None:
+        going = self._claim_states[count:]
+        await self._session.release_many([one for one in going if one.admitted])
+        for claim_state in going:
+            if not claim_state.admitted and not claim_state.ended:
+                self._session.undo_later(claim_state)
+        del self._claim_states[count:], self.leases[count:]
+
+    def give_up(self) -> None:
+        """Release in the background whatever is left."""
+        for claim_state in self._claim_states:
+            if claim_state.admitted:
+                self._session.renewer.release_unused(claim_state)
+            elif not claim_state.ended:
+                self._session.undo_later(claim_state)
+
+    async def release(self) -> None:
+        """Release all locks with one round trip. Raises `LeaseLost` afterwards if one of them was lost."""
+        try:
+            for claim_state in await self._session.release_many(self._claim_states):
+                claim_state.ended, claim_state.why = "lost", "the engine no longer had it when it was released"
+        finally:
+            self.give_up()
+        for claim_state in self._claim_states:
+            if claim_state.ended == "lost":
+                raise LeaseLost(lost_message(claim_state))
+
+
+def pop_held(session: Session, block: object) -> Any:
+    """Return the leases of the ``with`` statement of ``block`` that is ending."""
+    try:
+        return session.held_leases.pop(KEY, block)[0]
+    except KeyError:
+        raise Misuse(f"no `with` block of {block!r} is open") from None
+
+
+def _limit(session: Session, claim_state: ClaimState, spec: LockSpec) -> None:
+    """Let ``renew`` and ``max_hold_s`` count from now."""
+    helper = session.renewer.helper
+    if spec.max_hold_s is not None:
+        claim_state.max_hold_s, claim_state.hold_until = spec.max_hold_s, session.runtime.now() + spec.max_hold_s
+        session.renewer.reschedule(claim_state)
+    if not spec.renew:
+        claim_state.renews, claim_state.due = False, NEVER_S
+    if helper is not None:
+        (helper.update if spec.renew else helper.drop)(claim_state)
