@@ -9,7 +9,7 @@ from typing import Any
 
 from holdfast.contract import Capabilities
 from holdfast.core import once as marks
-from holdfast.errors import NoResult
+from holdfast.errors import Misuse, NoResult
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
 
@@ -99,11 +99,15 @@ class OncePer(OnceWorkload):
         )
         tick -= int(EPOCH_S / period_s)
         with Call(host, "once", "x", tick=tick) as call:
-            began = runtime.now()
+            began, files = runtime.now(), host.environment.files
+            files["latest"] = max(files.get("latest", 0.0), runtime.wall())
             try:
                 result = await once.call(work, host, call, tick=tick)
             except Failed:
                 call.result["failed"] = True
+            except Misuse:
+                call.may_misuse = files["latest"] > runtime.wall() + 2 * 3600  # the record may be from the future
+                raise
             else:
                 expect(host, result in (None, call.id), "a call returns its own result or None")
                 if result is None and runtime.now() - began < period_s:  # otherwise it has given up waiting

@@ -117,7 +117,6 @@ class Periods:
 def periods(
     engine: Capabilities, name: str, period_s: float, slack_s: float | None, tz: str | tzinfo | None, at_most_once: bool
 ) -> Periods:
-    """Validate the settings of `Client.once_per`."""
     cells.check_cell(engine, PREFIX + check_name(name))
     if type(period_s) not in (int, float) or not 0.01 <= period_s <= 366 * 86_400:
         raise Misuse(f"the period must be a number of seconds from 0.01 to a year, not {shown(period_s)}")
@@ -125,7 +124,7 @@ def periods(
     if type(slack_s) not in (int, float) or not 0 <= slack_s <= period_s / 2:
         raise Misuse(f"the slack must be from 0 seconds to half of the period, not {shown(slack_s)}")
     if not (tz is None or isinstance(tz, tzinfo)):
-        from zoneinfo import ZoneInfo  # slow to import
+        from zoneinfo import ZoneInfo
 
         try:
             tz = ZoneInfo(tz)
@@ -146,7 +145,6 @@ class PeriodRun(Run):
         self._cell, self._rules, self._at = check_name(PREFIX + name), rules, session.runtime.wall()
         self._number: int | None = None
         self.last_run = ""
-        """Who made the recorded run and when, for messages."""
 
     def _is_due(self, stored: bytes | None) -> bool:
         last: dict[str, Any] | None = None
@@ -188,7 +186,6 @@ class PeriodRun(Run):
 
 
 def check_marks(engine: Capabilities, keep_s: float) -> None:
-    """Raise `Unsupported` if the engine cannot keep marks, and `Misuse` for a bad ``keep_s``."""
     # A quorum's node that has lost its data stays out for the longest TTL, which would be `keep_s`.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         how = " with ends_with_connection" * engine.tied

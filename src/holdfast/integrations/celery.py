@@ -74,14 +74,11 @@ def locked(
     ``timeout_s`` is how many seconds a task waits for the lock. With ``retry`` and ``skip``, the default is 0. With
     ``wait``, the default is no limit, and a timeout raises `AcquireTimeout`.
 
-    Retries by this decorator never count towards the task's ``max_retries``.
-
-    Special cases:
+    These retries never count towards ``max_retries``.
 
     - If the engine cannot be reached, ``retry`` and ``wait`` run the task again later.
-    - A task that Celery executes eagerly cannot be retried, so it waits for the lock instead.
-    - A task called as a plain function cannot be retried either. It raises the error, such as `AcquireTimeout`.
-    - A killed worker's task may be redelivered. It then waits for that worker's lease to expire, even with ``skip``.
+    - An eager task cannot be retried, so it waits for the lock. A direct call raises the error.
+    - A killed worker's redelivered task waits for that worker's lease to expire, even with ``skip``.
     """
     if on_busy not in get_args(OnBusy):
         raise Misuse(f"on_busy must be 'retry', 'skip' or 'wait', not {on_busy!r}")

@@ -114,6 +114,14 @@ def test_reported_loads_are_shown_for_members_and_partitions(
     assert [one["load"] for one in orders["members"] + orders["places"]] == [4812.25, 4800, 12.25, None]
 
 
+def test_the_records_of_keys_push_no_lock_out(hf: FakeClient, capsys: pytest.CaptureFixture[str]) -> None:
+    for key in "abcde":
+        hf.once(key).call(int)
+    with hf.lock("zoo"):
+        status.print_overview(drive(gather(hf.session, most=3)), (), 3, "")
+    assert "zoo" in out(capsys)
+
+
 def test_rate_limits_get_a_row_each_and_push_no_lock_out(hf: FakeClient, capsys: pytest.CaptureFixture[str]) -> None:
     for number in range(30):
         assert hf.rate_limit(f"customer:{number}", 100).take()

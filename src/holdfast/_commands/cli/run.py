@@ -40,7 +40,7 @@ Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease
 
 
 class HoldersType(ParamType[int]):
-    """The type of ``-n``. Its error has a hint for those who mean flock's ``-n``."""
+    """The type of ``-n``, whose error has a hint for users of flock."""
 
     name = "integer"
 
@@ -118,7 +118,7 @@ class RunVerb(Verb):
     "-q",
     "--quiet",
     is_flag=True,
-    help="Print only errors. A lock that another process holds is not reported as an error.",
+    help="Print only errors. A busy lock is none.",
 )
 @click.option(
     "-E",
@@ -127,7 +127,7 @@ class RunVerb(Verb):
     default=NOT_ACQUIRED,
     show_default=True,
     metavar="N",
-    help="The exit code to use if the lock is not acquired within --timeout.",
+    help="The exit code if the lock is not acquired within --timeout.",
 )
 @engine_options
 def command(

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from ...core import once
 from ...core.partitions.membership import partition_turnstile
 from ...core.rate_limit import PREFIX
 from ...core.session import Session
@@ -85,9 +86,10 @@ def is_rate_limit(one: Turnstile | Snapshot) -> bool:
     return f"{one.kind}:{one.name}".startswith(PREFIX)
 
 
-def _busiest_first(one: Listed) -> tuple[bool, int, float, str]:
+def _busiest_first(one: Listed) -> tuple[int, int, float, str]:
     is_rate = is_rate_limit(one.turnstile)
-    return is_rate, -one.waiting, -one.admitted / one.turnstile.capacity if is_rate else 0, one.turnstile.address
+    rank = 2 if is_rate else one.turnstile.name.startswith((once.PREFIX, once.BEGUN))  # marks push out no lock
+    return rank, -one.waiting, -one.admitted / one.turnstile.capacity if is_rate else 0, one.turnstile.address
 
 
 def _added(totals: LockTotals, listed: Iterable[Listed], sign: int) -> LockTotals:
