@@ -41,6 +41,8 @@ from .workloads.migrations import Migration
 from .workloads.once import Once, OncePer, QueuedOnce
 from .workloads.partitions import Partitions
 from .workloads.rate_limits import RateLimit
+from .workloads.rings import Ring
+from .workloads.routers import Routing
 from .workloads.sticky_locks import Sticky
 from .workloads.store_caches import StoreCache
 from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
@@ -88,6 +90,7 @@ RECIPES: tuple[type[Workload], ...] = (
     CellEntries,
     GroupHealth,
     Balancing,
+    Ring,
 )
 
 BACKENDS: tuple[type[Backend], ...] = (
@@ -118,6 +121,7 @@ KINDS: dict[str, Kind] = {
     if workload.runs_on(backend.capabilities)
 } | {kind.workload.protocol: kind for kind in STORES}
 KINDS |= {f"{one.protocol}@{RedisNodes.name}": Kind(one, RedisNodes) for one in (Store, StoreHours, StoreDays)}
+KINDS["router"] = Kind(Routing, Memory)  # it uses no engine
 KINDS["contention@postgres"] = Kind(Contention, PostgresWithTurns)
 KINDS |= {f"{one.protocol}@{TiedPostgres.name}": Kind(one, TiedPostgres) for one in (Lock, Semaphore, Election, Group)}
 

@@ -35,13 +35,14 @@ class Membership(MemberLeaseBase):
 
     held: Held
 
-    def __init__(self, host: Host, turnstile: Turnstile) -> None:
-        self._host, self.key, self.payload = host, turnstile.address, host.new_id().encode()
+    def __init__(self, host: Host, turnstile: Turnstile, payload: bytes = b"") -> None:
+        self._host, self.key, self._id = host, turnstile.address, host.new_id()
+        self.payload = payload or self._id.encode()
         super().__init__(host.session, groups.new_member(host.session, turnstile, self.payload, host.ttl_s()))
 
     async def join(self) -> bool:
         """Join the group, and return whether that succeeded."""
-        host, id = self._host, self.payload.decode()
+        host, id = self._host, self._id
         host.note("ask", key=self.key, id=id, weight=0)
         try:
             with Exposed(host):

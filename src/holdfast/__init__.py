@@ -38,6 +38,8 @@ _NAMES = {
     "model": "CellSnapshot Change Claim Turnstile",
     "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Placement Rendezvous",
     "placement.plan": "KeyStep Plan RangeStep Step",
+    "routing.group_ring": "GroupRing",
+    "routing.router": "Router",
     "store.client.admin": "PlannedChange StoreAdmin",
     "store.client.blocking": "ShardedStore",
     "store.client.bulk": "Restored StoredItem",
@@ -110,6 +112,8 @@ if TYPE_CHECKING:
     from .placement.plan import Plan as Plan
     from .placement.plan import RangeStep as RangeStep
     from .placement.plan import Step as Step
+    from .routing.group_ring import GroupRing as GroupRing
+    from .routing.router import Router as Router
     from .store.client.admin import PlannedChange as PlannedChange
     from .store.client.admin import StoreAdmin as StoreAdmin
     from .store.client.blocking import ShardedStore as ShardedStore

@@ -39,6 +39,7 @@ __all__ = [
     "Partitions",
     "RWLock",
     "RateLimit",
+    "Router",
     "ShardedStore",
     "Share",
     "StickyLease",
@@ -48,13 +49,15 @@ __all__ = [
 
 if TYPE_CHECKING:
     from ..store.client.aio import ShardedStore
+    from .router import Router
 
 
 def __getattr__(name: str) -> Any:
-    """Import `ShardedStore` on first use, so that programs that do not need it start faster."""
-    if name != "ShardedStore":
+    """Import `ShardedStore` and `Router` on first use, so that programs that do not need them start faster."""
+    module = {"ShardedStore": "..store.client.aio", "Router": ".router"}.get(name)
+    if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib
 
-    value = globals()[name] = importlib.import_module("..store.client.aio", __name__).ShardedStore
+    value = globals()[name] = getattr(importlib.import_module(module, __name__), name)
     return value

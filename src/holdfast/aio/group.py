@@ -1,22 +1,25 @@
-"""Group membership for the asyncio API. Processes join a named group, so that others can
-see which of them are alive.
-"""
+"""Groups, for the asyncio API."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import Self
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING, Self
 
 from ..core.groups import group as groups
 from ..core.groups import rejoining
 from ..core.groups.failure_detector import THRESHOLD
 from ..core.groups.group import HealthBase
 from ..core.groups.rejoining import MemberLeaseBase
-from ..core.groups.roster import Member, MemberEvent
+from ..core.groups.roster import Member, MemberEvent, stored_payload
 from ..model import Turnstile
 from .lease import Lease
 from .lifetime import AsyncClientBase
 from .watch import follow
+
+if TYPE_CHECKING:
+    from ..hooks import RouteHook
+    from ..placement import Placement
+    from ..routing.group_ring import GroupRing
 
 
 class Group:
@@ -27,16 +30,20 @@ class Group:
     def __init__(self, client: AsyncClientBase, turnstile: Turnstile) -> None:
         self._client, self._turnstile = client, turnstile
 
-    async def join(self, payload: bytes = b"", ttl_s: float | None = None) -> MemberLease:
+    async def join(
+        self, payload: bytes = b"", ttl_s: float | None = None, *, weight: float = 1.0, zone: str | None = None
+    ) -> MemberLease:
         """Add this process to the group, and return its membership.
 
         The membership lasts until it is released or the client is closed, also beyond an outage. Discarding the
         returned object does not end it. ``payload``, at most 4096 bytes, is shown to all who list the members.
+        In a `ring` it is the name of a node, which has this ``weight`` and ``zone``.
 
         If this process dies, it stays listed for at most ``ttl_s`` seconds. The default is 15. On engines that tie
         leases to a client session, such as ZooKeeper, it is the session timeout.
         """
         session = self._client.session
+        payload = stored_payload(payload, weight, zone)
         membership = MemberLease(session, groups.new_member(session, self._turnstile, payload, ttl_s))
         await rejoining.join(membership)
         return membership
@@ -92,6 +99,21 @@ class Group:
         await health._open()  # pyright: ignore[reportPrivateUsage]
         return health
 
+    async def ring(
+        self, like: Placement | None = None, *, grace_s: float | None = None, hooks: Sequence[RouteHook] = ()
+    ) -> GroupRing:
+        """Return a placement over the members' payloads, which follows the group until it is closed.
+
+        ``like`` is an empty placement with the algorithm and its options, by default ``HashRing()``. Members that
+        vanish after an outage, or all at once, keep their nodes for ``grace_s`` seconds: by default the longest lease
+        plus ``patience_s``. ``hooks`` get a `RouteEvent` for each change. Raises `Unavailable` during an outage.
+        """
+        from ..routing.group_ring import GroupRing
+
+        ring = GroupRing(self._client.session, self._turnstile, like, grace_s, hooks)
+        await ring._nodes.watch.begin()  # pyright: ignore[reportPrivateUsage]
+        return ring
+
 
 class MemberLease(MemberLeaseBase, Lease):
     """The lease with which this process is a member of a group. `Group.join` returns one.
@@ -109,6 +131,14 @@ class MemberLease(MemberLeaseBase, Lease):
         Raises `LeaseLost` if the lease is lost at the moment. The process does not join again then, either.
         """
         await rejoining.leave(self)
+
+    async def drain(self, wait_s: float | None = None) -> None:
+        """Take this member out of all rings, and wait for them to notice. Then finish your calls, and `release`.
+
+        ``wait_s`` defaults to a third of the lease, and at most 5. The member stays listed, but no longer joins again
+        after a loss. Raises `Unavailable` if the engine does not answer.
+        """
+        await rejoining.drain(self, wait_s)
 
     async def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until the lease is lost, and return True. Return True at once for a loss since the last call.

@@ -3,17 +3,19 @@
     holdfast.connect(url, hooks=[hooks.log_events, hooks.prometheus(), hooks.opentelemetry()])
 
 A hook is any function that takes an `Event`. Create each hook once and pass it to every client. Without hooks, events
-cost next to nothing.
+cost next to nothing. The three hooks here also take the `RouteEvent` of a router or a ring.
 """
 
 from __future__ import annotations
 
 import importlib
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ..errors import Misuse
 from .event import ENDS, KINDS, NOT_HELD, Event, Hook
 from .logs import log_events
+from .route_event import RouteEvent, RouteHook
 
 if TYPE_CHECKING:
     from opentelemetry.metrics import MeterProvider
@@ -22,10 +24,23 @@ if TYPE_CHECKING:
 
     from .series import Label
 
-__all__ = ["ENDS", "KINDS", "NOT_HELD", "Event", "Hook", "log_events", "opentelemetry", "prometheus"]
+__all__ = [
+    "ENDS",
+    "KINDS",
+    "NOT_HELD",
+    "Event",
+    "Hook",
+    "RouteEvent",
+    "RouteHook",
+    "log_events",
+    "opentelemetry",
+    "prometheus",
+]
+
+AnyHook = Callable[[Event | RouteEvent], None]
 
 
-def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None = None) -> Hook:
+def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None = None) -> AnyHook:
     """Return a hook that records Prometheus metrics about leases.
 
     ``registry`` defaults to prometheus_client's global registry.
@@ -39,7 +54,7 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
 
     Raises `Misuse` if prometheus_client is not installed, or if other code has registered metrics with these names.
     """
-    hook: Hook = _load("metrics", "prometheus").hook_for(registry, label)
+    hook: AnyHook = _load("metrics", "prometheus").hook_for(registry, label)
     return hook
 
 
@@ -48,7 +63,7 @@ def opentelemetry(
     meter_provider: MeterProvider | None = None,
     *,
     label: Label | None = None,
-) -> Hook:
+) -> AnyHook:
     """Return a hook that reports leases to OpenTelemetry.
 
     Each wait and each held lease gets a span, and metrics count the events. The global providers are used by default.
@@ -59,7 +74,7 @@ def opentelemetry(
 
     Raises `Misuse` if opentelemetry is not installed.
     """
-    hook: Hook = _load("telemetry", "opentelemetry").OpenTelemetry(tracer_provider, meter_provider, label)
+    hook: AnyHook = _load("telemetry", "opentelemetry").OpenTelemetry(tracer_provider, meter_provider, label)
     return hook
 
 

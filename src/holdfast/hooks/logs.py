@@ -6,10 +6,14 @@ import logging
 
 from .._util.messages import get_logger, printable
 from .event import Event
+from .route_event import RouteEvent
 
 log = get_logger("holdfast.lease")
+route_log = get_logger("holdfast.route")
 
 LEVELS = {"lost": logging.ERROR, "unsure": logging.WARNING, "gave_up": logging.INFO}
+LEVELS |= dict.fromkeys(("avoided", "kept"), logging.WARNING)
+LEVELS |= dict.fromkeys(("restored", "added", "removed"), logging.INFO)
 
 
 class LeaseLogRecord(logging.LogRecord):
@@ -24,7 +28,7 @@ class LeaseLogRecord(logging.LogRecord):
     event: Event
 
 
-def log_events(event: Event) -> None:
+def log_events(event: Event | RouteEvent) -> None:
     """Log an event of a lease to the logger ``holdfast.lease``.
 
     ``lost`` is logged at the level ERROR, ``unsure`` at WARNING, ``gave_up`` at INFO, and all other events at DEBUG.
@@ -32,7 +36,14 @@ def log_events(event: Event) -> None:
     For structured logs, the record has the fields ``holdfast_event``, ``holdfast_kind``, ``holdfast_name``,
     ``holdfast_token``, ``holdfast_claim``, ``holdfast_engine``, ``holdfast_elapsed_s`` and ``holdfast_why``. Handlers
     find the event itself as ``record.event``.
+
+    A `RouteEvent` goes to ``holdfast.route``: ``avoided`` and ``kept`` at WARNING, other changes of nodes at INFO.
     """
+    if isinstance(event, RouteEvent):
+        route_log.log(
+            LEVELS.get(event.kind, logging.DEBUG), "%s: %s %s %s", event.name or "router", event.kind, *event[2:]
+        )
+        return
     level = LEVELS.get(event.kind, logging.DEBUG)
     if not log.isEnabledFor(level):
         return

@@ -13,6 +13,7 @@ from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histo
 from .._util import forks
 from ..errors import Misuse
 from .event import ENDS, KINDS, Event
+from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
 
 
@@ -57,6 +58,7 @@ class Prometheus:
         self._keys = SeriesKeys(label)
         self._has_names = label is not None
         self._series: dict[Key, PrometheusSeries] = {}
+        self._routers: set[str] = set()
         labels = ("engine", "kind") if label is None else ("engine", "kind", "name")
         try:
             self._events = Counter(
@@ -98,6 +100,16 @@ class Prometheus:
                 multiprocess_mode="liveall",  # the minimum would be the 0 of an idle process
                 registry=registry,
             )
+            self._routes = Counter(
+                "holdfast_route_events", "Events of routers and rings.", ("name", "event"), registry=registry
+            )
+            self._avoided = Gauge(
+                "holdfast_nodes_avoided",
+                "Nodes that a router avoids.",
+                ("name",),
+                multiprocess_mode="livemax",
+                registry=registry,
+            )
         except ValueError as duplicate:
             raise Misuse(
                 "other code has registered metrics with holdfast's names: pass another registry to prometheus(); "
@@ -106,7 +118,16 @@ class Prometheus:
 
     def again(self, registry: CollectorRegistry, label: Label | None) -> Prometheus:
         """Return another hook for ``registry``. It shares this one's metrics, or replaces them if the labels differ."""
-        metrics = self._events, self._waiting, self._held, self._wait_s, self._held_s, self._oldest
+        metrics = (
+            self._events,
+            self._waiting,
+            self._held,
+            self._wait_s,
+            self._held_s,
+            self._oldest,
+            self._routes,
+            self._avoided,
+        )
         for metric in metrics:
             with contextlib.suppress(KeyError):  # tests and notebooks empty the registry
                 registry.unregister(metric)
@@ -118,7 +139,15 @@ class Prometheus:
         other._keys = SeriesKeys(label)
         return other
 
-    def __call__(self, event: Event) -> None:
+    def __call__(self, event: Event | RouteEvent) -> None:
+        if isinstance(event, RouteEvent):
+            if event.name not in self._routers:
+                self._routers.add(event.name)
+                for kind in ROUTE_KINDS:
+                    self._routes.labels(event.name, kind)
+            self._routes.labels(event.name, event.kind).inc()
+            self._avoided.labels(event.name).inc(AVOIDS.get(event.kind, 0))
+            return
         key = self._keys(event)
         series = self._series.get(key) or self._make(key)
         kind = event.kind

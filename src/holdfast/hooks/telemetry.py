@@ -18,6 +18,7 @@ from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tr
 from .. import __version__
 from .._util import forks
 from .event import ENDS, KINDS, Event
+from .route_event import AVOIDS, RouteEvent
 from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
 
 ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
@@ -68,8 +69,14 @@ class OpenTelemetry:
             "Time from acquiring a lease until it ends in any way.",
             explicit_bucket_boundaries_advisory=BUCKETS_S,
         )
+        self._routes = meter.create_counter("holdfast.route.events", "{event}", "Events of routers and rings.")
+        self._avoided = meter.create_up_down_counter("holdfast.route.avoided", "{node}", "Nodes that a router avoids.")
 
-    def __call__(self, event: Event) -> None:
+    def __call__(self, event: Event | RouteEvent) -> None:
+        if isinstance(event, RouteEvent):
+            self._routes.add(1, {"holdfast.name": event.name, "holdfast.event": event.kind})
+            self._avoided.add(AVOIDS.get(event.kind, 0), {"holdfast.name": event.name})
+            return
         self._measure(event)
         self._trace(event)
 

@@ -187,7 +187,7 @@ def summarize(
         if snapshot.kind == "election":
             elections.append(_election(snapshot, lengths, records.get(snapshot.name), at))
         elif snapshot.kind == "group":
-            groups.append(GroupStatus(snapshot.name, lengths.judge(snapshot.claims)))
+            groups.append(GroupStatus(snapshot.name, lengths.judge(one for one in snapshot.claims if not one.weight)))
         elif snapshot.kind == "partitions":
             members[snapshot.name], counts[snapshot.name] = lengths.judge(snapshot.claims), snapshot.capacity
         elif snapshot.kind == "partition" and _set_of(snapshot.name) in sets:

@@ -1,9 +1,6 @@
-"""Group membership: processes join a named group, and anyone can list the members that are alive.
+"""Groups: each member holds a lease of weight 0 on one turnstile, so all are admitted.
 
-A group is a turnstile whose claims have the weight 0.
-
-A member that crashes stays listed until its lease expires. So the list is good enough for routing requests or spreading
-work. If a resource must have only one owner, protect it with a separate lock.
+A member that crashes stays listed until its lease expires. That is good enough for routing, but not for ownership.
 """
 
 from __future__ import annotations
@@ -15,14 +12,14 @@ from ..._runtime.interface import Mailbox
 from ..._util.messages import get_logger
 from ..._util.pickling import StaysInProcess
 from ...contract import Capabilities
-from ...errors import HoldfastError, Misuse, Unsupported
+from ...errors import Misuse, Unsupported, shown
 from ...model import NEVER_S, UNBOUNDED, ClaimView, State, Turnstile, check_name
 from ..claim_state import ClaimState
 from ..locks.options import check_payload, deadline, ttl_of
 from ..session import Session
 from .failure_detector import check_threshold
-from .roster import GroupView, Member, MemberEvent, MemberHealth, Roster
-from .watch import Watch
+from .roster import GroupView, Member, MemberEvent, MemberHealth, Roster, member_of
+from .watch import BackgroundWatch, Watch
 
 log = get_logger("holdfast.group")
 
@@ -36,6 +33,11 @@ def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
     return Turnstile("group", check_name(name), UNBOUNDED, announces=True)
 
 
+def check_seconds(option: str, value: object) -> None:
+    if value is not None and not (isinstance(value, int | float) and 0 <= value < NEVER_S):
+        raise Misuse(f"{option} must be 0 seconds or more, or None, not {shown(value)}")
+
+
 def new_member(
     session: Session, turnstile: Turnstile, payload: bytes, ttl_s: float | None, mailbox: Mailbox | None = None
 ) -> ClaimState:
@@ -46,11 +48,10 @@ def new_member(
 
 
 async def join(session: Session, claim_state: ClaimState) -> None:
-    """Join a group, and wait for the engine's confirmation."""
+    """Enter a group's turnstile, which admits at once."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # The lease expired before the reply arrived.
-            pass
+            pass  # the lease expired before the reply came
         session.mark_held(claim_state)
     except BaseException:
         await session.undo(claim_state)
@@ -63,13 +64,13 @@ async def members(session: Session, turnstile: Turnstile, timeout_s: float | Non
 
 
 def watch(session: Session, turnstile: Turnstile) -> Watch[list[Member]]:
-    """Return a watch that yields the members now, and after each change."""
+    """Return a watch of the list of members."""
     return Watch(session, turnstile, functools.partial(_look, session, turnstile))
 
 
 async def _look(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> tuple[list[Member], float]:
     claims = await _claims(session, turnstile, give_up_at)
-    found = [Member(claim.id, claim.owner, claim.payload, claim.token) for claim in claims]
+    found = [member_of(claim) for claim in claims]
     return found, min((claim.remaining_s for claim in claims), default=NEVER_S)
 
 
@@ -79,28 +80,23 @@ async def _claims(session: Session, turnstile: Turnstile, give_up_at: float = NE
 
 
 class HealthCheck:
-    """Detects the failed members of a group, by polling it."""
+    """Polls a group's members, to detect those that fail."""
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # An engine that ties leases to sessions, such as ZooKeeper, shows no renewals.
+        # Renewals are the heartbeats. They cannot be seen where one session covers all leases, as on ZooKeeper.
         shows_renewals = session.engine.capabilities.ttl_s is None
-        self._roster = Roster(check_threshold(threshold), shows_renewals)
-        self._watch = Watch(session, turnstile, self._list)
-
-    @property
-    def view(self) -> GroupView:
-        """The members and their health at the last look."""
-        return self._roster.view
+        self.roster = Roster(check_threshold(threshold), shows_renewals)
+        self.watch = BackgroundWatch(session, turnstile, self._list)
 
     async def _list(self) -> tuple[GroupView, float]:
         claims = await _claims(self._session, self._turnstile)
-        self._on_events(self._roster.update(claims, self._session.runtime.now()))
-        return self._roster.view, self._roster.check_in_s
+        self._on_events(self.roster.update(claims, self._session.runtime.now()))
+        return self.roster.view, self.roster.check_in_s
 
     def _on_events(self, events: list[MemberEvent]) -> None:
-        """Do nothing. Subclasses react to the events here."""
+        pass
 
 
 class MemberEvents(HealthCheck):
@@ -114,47 +110,14 @@ class MemberEvents(HealthCheck):
         self._events.extend(events)
 
     async def next_change(self, until: float) -> tuple[MemberEvent] | None:
-        """Return the next event as ``(event,)``, or None if none comes by ``until``."""
+        """Return ``(event,)``, or None if there is none by the time ``until``."""
         while not self._events:
-            if await self._watch.next_change(until) is None:
+            if await self.watch.next_change(until) is None:
                 return None
         return (self._events.popleft(),)
 
     async def stop(self) -> None:
-        await self._watch.stop()
-
-
-class BackgroundHealthCheck(HealthCheck):
-    """A health check that polls in the background."""
-
-    async def begin(self) -> None:
-        """Look once, and go on in the background. Raises `Unavailable` if that first look fails."""
-        try:
-            await self._watch.next_change(self._session.runtime.now())
-            self._session.runtime.spawn(self._keep(), "holdfast-health")
-        except BaseException:
-            await self._watch.stop()
-            raise
-
-    def end(self) -> None:
-        self._watch.end()
-
-    async def _keep(self) -> None:
-        runtime = self._session.runtime
-        try:
-            while not self._watch.has_ended and not self._session.renewer.closing:
-                try:
-                    await self._watch.next_change()
-                except HoldfastError as error:
-                    if not self._session.renewer.closing:
-                        log.warning(
-                            "cannot check the health of the processes in the group %s, will try again: %s",
-                            self._turnstile.address,
-                            error,
-                        )
-                        await runtime.sleep(1.0)
-        finally:
-            await self._watch.stop()
+        await self.watch.stop()
 
 
 class HealthBase(StaysInProcess):
@@ -167,15 +130,15 @@ class HealthBase(StaysInProcess):
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        self._check = BackgroundHealthCheck(session, turnstile, threshold)
+        self._check = HealthCheck(session, turnstile, threshold)
 
     async def _open(self) -> None:
-        await self._check.begin()
+        await self._check.watch.begin()
 
     def __del__(self) -> None:
-        check: BackgroundHealthCheck | None = getattr(self, "_check", None)
+        check: HealthCheck | None = getattr(self, "_check", None)
         if check is not None:  # if `__init__` raised an error, there is no ``_check``
-            check.end()
+            check.watch.end()
 
     def alive(self) -> tuple[Member, ...]:
         """Return the group members that seem alive, because their next heartbeat is not overdue."""
@@ -214,12 +177,12 @@ class HealthBase(StaysInProcess):
                 f"this view of the group's health is no longer updated ({self._session.abandoned}); call "
                 "health() again to get a new one"
             )
-        return self._check.view
+        return self._check.roster.view
 
     def close(self) -> None:
         """Stop polling the engine for which processes are alive. The last known state can still be read."""
-        self._check.end()
+        self._check.watch.end()
 
     def __repr__(self) -> str:
-        view = self._check.view
+        view = self._check.roster.view
         return f"<Health {self._turnstile.address}: {len(view.alive)} alive, {len(view.suspects)} suspect>"

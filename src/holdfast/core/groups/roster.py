@@ -7,11 +7,15 @@ This module does no I/O and reads no clock.
 
 from __future__ import annotations
 
+import contextlib
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, cast
 
-from ...model import NEVER_S, ClaimView
+from ...errors import Misuse, shown
+from ...model import NEVER_S, ClaimView, check_name
+from ..locks.options import check_payload
 from .failure_detector import MAX_PHI, HeartbeatHistory
 
 MemberHealth = Literal["ALIVE", "SUSPECT", "GONE"]
@@ -25,6 +29,9 @@ MAX_LOOKS_PER_HEARTBEAT = 16
 EXPIRED_SHARE = 0.1
 """A member that vanishes with less than this share of its TTL left has probably expired. Its end is only estimated."""
 
+NODE = b" holdfast.node="
+"""A member with a weight or a zone stores its payload, then this, then ``[weight, zone]`` in JSON."""
+
 
 class Member(NamedTuple):
     """A live process that has joined a group.
@@ -37,6 +44,32 @@ class Member(NamedTuple):
     owner: str
     payload: bytes
     token: int
+
+
+def member_of(claim: ClaimView) -> Member:
+    return Member(claim.id, claim.owner, split_payload(claim.payload)[0], claim.token)
+
+
+def stored_payload(payload: bytes, weight: float, zone: str | None) -> bytes:
+    """Add a node's weight and zone to a member's payload. Raises `Misuse` if one of the three is wrong."""
+    check_payload(payload)
+    if isinstance(weight, bool) or not isinstance(cast(object, weight), int | float) or not 0 < weight < NEVER_S:
+        raise Misuse(f"weight must be a finite number above 0, not {shown(weight)}")
+    if zone is not None:
+        check_name(zone, "zone")
+    elif weight == 1 and NODE not in payload:
+        return payload
+    return payload + NODE + json.dumps([weight, zone], separators=(",", ":")).replace(" ", r"\u0020").encode()
+
+
+def split_payload(stored: bytes) -> tuple[bytes, tuple[float, str | None]]:
+    """Undo `stored_payload`."""
+    if NODE in stored:
+        payload, _, node = stored.rpartition(NODE)
+        with contextlib.suppress(ValueError, TypeError, RecursionError):
+            weight, zone, *_ = json.loads(node)
+            return payload, (weight, zone)
+    return stored, (1.0, None)
 
 
 class MemberEvent(NamedTuple):
@@ -66,16 +99,9 @@ class GroupView:
     """Each member's health and phi, by its id."""
 
     def state_of(self, member: Member | str) -> MemberHealth:
-        """Return whether a member of the group is ALIVE, SUSPECT (without a recent heartbeat) or GONE."""
         return self._health_of(member)[0]
 
     def phi(self, member: Member | str) -> float:
-        """Return how strongly the process ``member`` is suspected of having failed (phi). The value grows
-        while it sends no heartbeat.
-
-        For example, a result of 3 means that a healthy process has a 1 in 1000 chance of such a long silence. An
-        unknown process gets `MAX_PHI`.
-        """
         return self._health_of(member)[1]
 
     def _health_of(self, member: Member | str) -> tuple[MemberHealth, float]:
@@ -134,7 +160,7 @@ class Roster:
         return events
 
     def _joined(self, claim: ClaimView, now: float) -> _KnownMember:
-        member = Member(claim.id, claim.owner, claim.payload, claim.token)
+        member = member_of(claim)
         heartbeats = HeartbeatHistory(claim.remaining_s, now, self._threshold) if self._shows_renewals else None
         return _KnownMember(member, heartbeats, 0.0)
 

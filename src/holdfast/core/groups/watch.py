@@ -131,3 +131,29 @@ class Watch(Generic[T]):
         if self._watching:
             self._watching = False
             await self._session.unwatch(self._turnstile, self.mailbox)
+
+
+class BackgroundWatch(Watch[object]):
+    """A watch that goes on reading by itself, until `end` is called or the client is closed."""
+
+    async def begin(self) -> None:
+        """Read for the first time. Raises `Unavailable` if that fails."""
+        try:
+            await self.next_change(self._session.runtime.now())
+            self._session.runtime.spawn(self._keep(), "holdfast-health")
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def _keep(self) -> None:
+        session = self._session
+        try:
+            while not self._ended and not session.renewer.closing:
+                try:
+                    await self.next_change()
+                except HoldfastError as error:
+                    if not session.renewer.closing:
+                        log.warning("cannot list the members of %s, will try again: %s", self._turnstile.address, error)
+                        await session.runtime.sleep(1.0)
+        finally:
+            await self.stop()

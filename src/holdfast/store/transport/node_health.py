@@ -1,15 +1,7 @@
-"""Tracks the health of a store's servers for one client, to decide which server to ask first
-and how long to wait. No I/O.
+"""Tracks the health of a store's servers for one client, to decide which to ask first and how long to wait. No I/O.
 
-The client tracks three things for each server:
-
-- Latency: a smoothed mean and deviation of its response times, as in TCP.
-- Failures: after several in a row, a circuit breaker opens, and the server gets no requests for a while. Then one
-  request tests it. The pause grows each time.
-- Heartbeats: the server is probed regularly, and becomes suspect if it stays silent for unusually long.
-
-The circuit breakers exclude only a limited fraction of the servers at a time, and never all of them. If nearly all
-servers seem to be down, the fault is more likely in the client's own network.
+Each server has a circuit breaker, a smoothed mean and deviation of its response times as in TCP, and a failure detector
+for its answers to probes.
 """
 
 from __future__ import annotations
@@ -19,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
+from ...routing.breakers import FAILURES, Breaker, Breakers
 from ..data.ages import NodeAges
 
 MOST_TRY_S = 0.1
@@ -49,24 +42,9 @@ FIRST_S = 0.001
 a low value makes sure that a new server gets tried.
 """
 
-FAILURES = 3
-"""The number of consecutive timeouts after which a server gets no requests for a while. A single broken or refused
-connection has the same effect.
-"""
-
-LEAST_REST_S, MOST_REST_S = 0.1, 3.0
-"""The initial and maximum pause, in seconds, during which a failing server gets no requests. The pause doubles each
-time the server fails again.
-"""
-
 FRESH_S = 1.0
 """For how many seconds a server's measured response time is used to rank it for reads. Older measurements are ignored,
 because a slow server may have recovered.
-"""
-
-RETRIES = 0.2
-"""The retry budget that a client earns with each request. At 0.2, it may send one retry or backup request
-for every five ordinary ones.
 """
 
 MAX_RETRY_BUDGET = 50.0
@@ -76,7 +54,7 @@ PROBE_S = 1.0
 """The approximate interval in seconds between a client's background health checks of the store's servers."""
 
 
-class NodeVitals:
+class NodeVitals(Breaker):
     """What a client knows about the speed and the failures of one server."""
 
     __slots__ = (
@@ -84,30 +62,18 @@ class NodeVitals:
         "aside_until",
         "detector",
         "deviation_s",
-        "error",
-        "failures",
         "is_hinted",
-        "is_on_trial",
         "mean_s",
         "missed_at",
-        "openings",
         "probed_at",
         "suspect_at",
-        "try_again_at",
     )
 
     def __init__(self) -> None:
+        super().__init__()
         self.mean_s = FIRST_S
         self.deviation_s = FIRST_S / 2
         self.answered_at = -math.inf
-        self.failures = 0  # the number of consecutive failed requests to this server
-        self.error: Exception | None = None
-        # How many times in a row the circuit breaker has tripped and suspended requests to this server.
-        self.openings = 0
-        self.try_again_at = 0.0
-        # True while the circuit breaker is half-open: one request was let through to see
-        # whether the server has recovered.
-        self.is_on_trial = False
         self.is_hinted = False
         self.detector = FailureDetector(PROBE_S)
         self.probed_at: float | None = None
@@ -116,11 +82,8 @@ class NodeVitals:
         self.missed_at = -math.inf
 
 
-class NodeHealth:
+class NodeHealth(Breakers[NodeVitals]):
     """What a client knows about the speed and the failures of a store's servers."""
-
-    # Nodes that keep failing get no requests for a while. `max_ejected` limits how many are excluded at once,
-    # as a fraction of all nodes.
 
     def __init__(
         self,
@@ -136,10 +99,9 @@ class NodeHealth:
                 "max_ejected (the largest fraction of the nodes that may be avoided after failures) must be from "
                 f"0 to 1, not {max_ejected!r}"
             )
-        self.now, self._random = now, random
-        self._max_ejected, self._most_try_s = max_ejected, most_try_s
-        self._all = {name: NodeVitals() for name in names}
-        self._down: dict[str, NodeVitals] = {}  # nodes whose circuit breaker is open
+        super().__init__(NodeVitals, now, random, max_ejected)
+        super().update(names)
+        self._most_try_s = most_try_s
         self._suspect_from = math.inf
         self._aside_until = -math.inf
         self.refusing: frozenset[str] = frozenset()
@@ -156,14 +118,10 @@ class NodeHealth:
         mistake wiped servers for new ones, and create an empty store on them.
         """
         self.ages = NodeAges(now)
-        self._saved_retries = MAX_RETRY_BUDGET
+        self._saved_retries = self._most_retries = MAX_RETRY_BUDGET
 
     def update(self, names: Iterable[str]) -> None:
-        """Set the servers whose health is tracked to ``names``, keeping the statistics of those
-        that were already tracked.
-        """
-        self._all = {name: self._all.get(name) or NodeVitals() for name in names}
-        self._down = {name: vitals for name, vitals in self._all.items() if vitals.openings}
+        super().update(names)
         self.refusing = self.refusing.intersection(self._all)
 
     def answered(self, name: str, took_s: float) -> None:
@@ -186,9 +144,8 @@ class NodeHealth:
                 # This replica has missed writes, because the client sent it none while its circuit breaker was open.
                 # Avoid reading from it for a while, to let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
-            vitals.failures = vitals.openings = 0
-            vitals.is_on_trial, vitals.is_hinted, vitals.error = False, False, None
-            self._down.pop(name, None)
+            vitals.is_hinted = False
+            self._close(name, vitals)
 
     def probe_answered(self, name: str) -> None:
         """Record that a server has answered one of the regular checks of its state."""
@@ -212,20 +169,6 @@ class NodeHealth:
     def failed(self, name: str, error: Exception) -> None:
         """Record that the connection to a server broke, or could not be opened."""
         self._count_failure(name, 1, error)
-
-    def _count_failure(self, name: str, tolerated: int, error: Exception | None) -> None:
-        """Count a failed request. After ``tolerated`` failures in a row, send the server no requests for a while."""
-        vitals = self._all.get(name)
-        if vitals is None:
-            return
-        vitals.failures += 1
-        vitals.error = error or vitals.error
-        now = self.now()
-        if vitals.failures >= tolerated and (vitals.is_on_trial or now >= vitals.try_again_at):
-            rest_s = min(MOST_REST_S, LEAST_REST_S * 2.0 ** min(vitals.openings, 10)) * (0.5 + self._random() / 2)
-            vitals.openings += 1
-            vitals.try_again_at, vitals.is_on_trial = now + rest_s, False
-            self._down[name] = vitals
 
     def refused_write(self, name: str) -> None:
         """Record that a server refuses writes."""
@@ -351,32 +294,15 @@ class NodeHealth:
             return MOST_CONNECT_S
         return min(MOST_CONNECT_S, max(LEAST_CONNECT_S, CONNECT_ROUND_TRIPS * self.usual_s(name)))
 
-    def count_request(self) -> None:
-        """Credit the retry budget for a new request: each request earns a fraction of one retry, up to a limit."""
-        if self._saved_retries < MAX_RETRY_BUDGET:
-            self._saved_retries += RETRIES
-
-    def may_retry(self) -> bool:
-        """Return whether a failed request may be repeated. If so, use up one unit of a limited budget, which keeps
-        clients from flooding the servers.
-        """
-        if self._saved_retries < 1:
-            return False
-        self._saved_retries -= 1
-        return True
-
     def _left_out(self) -> frozenset[str]:
-        """Return the servers that get no requests for now, because they failed recently."""
-        # A failed server is left out until its `try_again_at` time, and then the next request tests it. At most the
-        # fraction `max_ejected` of all servers is left out at once.
+        """Return the servers that get no requests for now. The next request tests one whose rest is over."""
         if not self._down:
             return frozenset()
-        now, size = self.now(), len(self._all)
+        now = self.now()
         resting: list[tuple[float, str]] = []
         for name, vitals in list(self._down.items()):
             if vitals.try_again_at > now:
                 resting.append((vitals.try_again_at, name))
             else:
                 vitals.try_again_at, vitals.is_on_trial = now + 2 * self._most_try_s, True
-        most = min(size - 1, math.floor(size * self._max_ejected))
-        return frozenset(name for _, name in sorted(resting, reverse=True)[: max(0, most)])
+        return self._avoidable(resting)

@@ -1,0 +1,198 @@
+"""A workload for `Router`: tasks call nodes that refuse connections, stop answering and come back."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from concurrent.futures import Future
+from random import Random
+from typing import Any
+
+from holdfast import HashRing, aio
+from holdfast.hooks import RouteEvent
+from holdfast.lab.checkers import Verdict
+from holdfast.lab.history import Event
+from holdfast.model import NEVER_S, NUDGE, Signal
+from holdfast.routing.routes import FIRST_RETRIES
+
+from ..host import Exposed, Host, Interrupted
+from ..plan import Plan
+from .application import check_promises, expect
+from .base import Workload
+
+TIMEOUT_S, ANSWER_S, THINK_S = 0.2, 0.02, 0.05
+TROUBLE_S, CALLS = 2.0, 60
+RESTED_S = 7.0
+"""After how long every rest is over: the longest is 3 s, stretched twice by a timeout."""
+
+
+class Fleet:
+    """The nodes of a run, their troubles, and the router's options."""
+
+    def __init__(self, seed: int) -> None:
+        random = Random(f"fleet:{seed}")
+        self.nodes = [f"n{number}" for number in range(random.choice((2, 3, 5, 5)))]
+        self.troubles = {
+            node: (
+                random.choice(("refuses", "stopped")),
+                begin := random.uniform(0, 1),
+                random.uniform(begin, TROUBLE_S),
+            )
+            for node in random.sample(self.nodes, random.choice((1, 1, 2, len(self.nodes))))
+        }
+        self.changes = random.random() < 0.3
+        self.options: dict[str, Any] = {
+            "retry_share": random.choice((0.0, 0.2)),
+            "hedge_s": random.choice((None, None, 0.05)),
+            "max_load": random.choice((None, None, 1.25)),
+        }
+
+    def trouble(self, node: str, now: float) -> str:
+        kind, begin, end = self.troubles.get(node, ("", 0.0, 0.0))
+        return kind if begin <= now < end else ""
+
+
+class SimulatedRouter(aio.Router):
+    """The asyncio router, with a simulated host's clock and tasks."""
+
+    def __init__(self, host: Host, ring: HashRing, **options: Any) -> None:
+        self._runtime, self._now, self._random = host.runtime, host.runtime.now, host.runtime.random
+        super().__init__(ring, **options)
+
+    def _start(self, send: Callable[[str], Awaitable[Any]], node: str) -> Any:
+        future = Future[str]()
+        future.set_running_or_notify_cancel()
+
+        async def run() -> None:
+            try:
+                future.set_result(await send(node))
+            except OSError as error:
+                future.set_exception(error)
+
+        self._runtime.spawn(run(), "send")
+        return future
+
+    async def _wait(self, running: Collection[Any], timeout_s: float | None) -> None:
+        mailbox = self._runtime.mailbox()
+        for future in running:
+            future.add_done_callback(lambda _: mailbox.post(Signal(NUDGE)))
+        await self._runtime.wait_signal(mailbox, NEVER_S if timeout_s is None else self._now() + timeout_s)
+
+
+class Routing(Workload):
+    """The tasks of each host share a router. When all nodes are well again, calls must reach each key's own node."""
+
+    protocol = "router"
+    fair = False
+    tasks = (1, 3, 6)
+    most_rounds = 1
+    idles = False
+    round_s = CALLS * (TIMEOUT_S + THINK_S)
+    favoured = ("interrupt",)
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Move the faults into the time in which nodes have trouble."""
+        faults = [fault._replace(at=round(fault.at % TROUBLE_S, 6)) for fault in plan.faults]
+        return plan.but(faults=tuple(sorted(faults)), think_s=0.0)
+
+    def begin(self, host: Host) -> None:
+        fleet, ring = Fleet(host.plan.seed), HashRing(points=8)
+        for node in fleet.nodes:
+            ring.add_node(node)
+
+        def note(event: RouteEvent) -> None:
+            host.note("route", change=event.kind, node=event.node, start=host.starts)
+
+        host.memory.update(fleet=fleet, ring=ring, router=SimulatedRouter(host, ring, hooks=[note], **fleet.options))
+
+    async def round(self, host: Host) -> bool:
+        fleet, ring, router = host.memory["fleet"], host.memory["ring"], host.memory["router"]
+        for _ in range(CALLS):
+            if fleet.changes and host.random.random() < 0.05:
+                (ring.remove_node if fleet.nodes[0] in ring else ring.add_node)(fleet.nodes[0])
+            await self._call(host, host.random.randrange(1000))
+            avoided = router.avoided()
+            expect(
+                host, 2 * len(avoided) <= len(ring) and all(node in ring for node in avoided), "at most half is avoided"
+            )
+            await host.runtime.sleep(THINK_S * host.random.random())
+        if host.working == 1:  # the other tasks are done
+            await host.runtime.sleep(max(0.0, TROUBLE_S - host.environment.scheduler.now) + RESTED_S)
+            for node in ring.nodes:
+                key = next(key for key in range(1000) if ring.get_node(key) == node)
+                answer = await self._call(host, key)
+                expect(host, answer == node or host.plan.faults, "a node that is well again is taken back", node=node)
+            expect(host, not router._routes._load, "each try has ended")
+        return True
+
+    async def _call(self, host: Host, key: int) -> str:
+        fleet: Fleet = host.memory["fleet"]
+        router, runtime, scheduler, id = host.memory["router"], host.runtime, host.environment.scheduler, host.new_id()
+        is_first = True
+
+        async def send(node: str) -> str:
+            nonlocal is_first
+            trouble = fleet.trouble(node, scheduler.now)
+            host.note("send", call=id, node=node, trouble=trouble, first=is_first, start=host.starts)
+            is_first = False
+            await runtime.sleep({"refuses": 0.001, "stopped": TIMEOUT_S}.get(trouble, ANSWER_S * host.random.random()))
+            if trouble:
+                raise (ConnectionRefusedError if trouble == "refuses" else TimeoutError)(node)
+            return node
+
+        answer, began = "", scheduler.now
+        try:
+            with Exposed(host):
+                answer = await router.call(key, send)
+        except OSError:
+            answer = "failed"
+        except Interrupted:
+            pass
+        host.note("answer", call=id, node=answer, took_s=scheduler.now - began, start=host.starts)
+        return answer
+
+    def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
+        return [*super().judge(plan, events), check_promises(events), check_routes(plan, events)]
+
+
+def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
+    """Check each router's sends against its own events, its budget, and what one failing node may cost a call."""
+    verdict, fleet = Verdict("routes"), Fleet(plan.seed)
+    survives = len(fleet.troubles) == 1 and not fleet.changes and not plan.faults
+    budgets: dict[object, float] = {}
+    avoided: set[object] = set()
+    trials: dict[object, str] = {}  # the call that tests each avoided node
+    calls: dict[str, list[str]] = {}
+    free: set[str] = set()
+    misses = Counter[object]()
+    for event in events:
+        router = event.get("who"), event.get("start")
+        route, call = (router, event.get("node")), event.get("call", "")
+        if event["what"] == "route" and event["change"] in ("avoided", "restored"):
+            (avoided.add if event["change"] == "avoided" else avoided.discard)(route)
+            trials.pop(route, None)
+        elif event["what"] == "send":
+            verdict.checked += 1
+            if event["node"] in calls.setdefault(call, []) or len(calls[call]) > 3:
+                verdict.add("again", f"{call} is sent to {event['node']} after {calls[call]}", event)
+            calls[call].append(event["node"])
+            earned = fleet.options["retry_share"] if event["first"] else -(call not in free)
+            free.discard(call)
+            budgets[router] = budgets.get(router, FIRST_RETRIES) + earned
+            if budgets[router] < -1e-6 and not fleet.options["hedge_s"]:  # a hedged call's send begins a moment later
+                verdict.add("budget", f"{event['who']} retries beyond its budget", event)
+            if event["first"] and route in avoided:
+                free.add(call)
+                if route in trials and survives and not fleet.options["hedge_s"]:
+                    verdict.add("trials", f"{call} and {trials[route]} test {event['node']} at once", event)
+                trials[route] = call
+            misses[route] += bool(event["trouble"])
+            # Each task may be caught once, three hedges may have to win, and the rests leave time for six trials.
+            if survives and misses[route] == plan.tasks + 10:
+                verdict.add("pestered", f"{event['who']} does not leave {event['node']} alone", event)
+        elif event["what"] == "answer":
+            trials = {tested: trial for tested, trial in trials.items() if trial != call}
+            if survives and (event["node"] == "failed" or event["took_s"] > 1.01 * (TIMEOUT_S + ANSWER_S)):
+                verdict.add("felt", f"{call} failed or took too long, though only one node had trouble", event)
+    return verdict

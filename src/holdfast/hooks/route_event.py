@@ -1,0 +1,66 @@
+"""The events of routers and of the rings of groups."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from .._util.interruptions import raise_interruption
+from ..errors import Misuse, shown
+from .event import log
+
+ROUTE_KINDS = ("failed", "retried", "hedged", "throttled", "spilled", "avoided", "restored", "added", "kept", "removed")
+AVOIDS = {"avoided": 1, "restored": -1}
+
+
+class RouteEvent(NamedTuple):
+    """What happened to ``node`` in the router or group called ``name``.
+
+    The values of ``kind``::
+
+        failed     a try failed, or a hedge answered first
+        retried    the node gets a call that another has failed
+        hedged     the node gets a call that another is slow to answer
+        throttled  the budget refused a retry or a hedge
+        spilled    the node was skipped for its load
+        avoided    the node gets only trials from now on
+        restored   the node is no longer avoided
+        added      the node has entered a group's ring
+        kept       the ring keeps the node, though the engine does not list it
+        removed    the node has left the ring
+    """
+
+    kind: str
+    name: str
+    node: str
+    why: str = ""
+
+
+RouteHook = Callable[[RouteEvent], None]
+
+
+class RouteEvents:
+    """Collects events under a mutex, to call the hooks outside it. Their errors are logged."""
+
+    def __init__(self, name: str, hooks: Sequence[RouteHook]) -> None:
+        if callable(hooks) or not all(map(callable, hooks)):
+            raise Misuse(f"hooks must be a list of functions, not {shown(hooks)}")
+        self._name, self._hooks = name, tuple(hooks)
+        self._due: deque[RouteEvent] = deque()
+
+    def add(self, kind: str, node: str, why: str = "") -> None:
+        if self._hooks:
+            self._due.append(RouteEvent(kind, self._name, node, why))
+
+    def deliver(self) -> None:
+        while self._due:
+            with contextlib.suppress(IndexError):  # another thread took the last
+                event = self._due.popleft()
+                for hook in self._hooks:
+                    try:
+                        hook(event)
+                    except Exception as error:
+                        raise_interruption(error)
+                        log.exception("a hook raised an error while handling %s", event)

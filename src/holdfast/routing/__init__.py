@@ -1,0 +1,1 @@
+"""Routing that survives failures: a ring that follows a group, and a router that avoids failing nodes."""

@@ -1,0 +1,123 @@
+"""A placement over the members of a group."""
+
+# pyright: reportPrivateUsage=false
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator, Sequence
+from typing import Any, Self
+
+from .._util import forks
+from .._util.pickling import StaysInProcess
+from ..core.groups.group import log
+from ..core.groups.nodes import GroupNodes, Nodes
+from ..core.session import Session
+from ..errors import HoldfastError, Misuse, Unavailable, Unsupported, shown
+from ..hooks.route_event import RouteEvents, RouteHook
+from ..model import Turnstile
+from ..placement._kernel import Table, own_methods
+from ..placement.base import Placement
+from ..placement.node import Node
+from ..placement.ring import HashRing
+from ..placement.view import PlacementView
+
+_rings: weakref.WeakSet[GroupRing] = weakref.WeakSet()
+forks.in_child(lambda: [ring._abandon() for ring in _rings])
+
+
+class GroupRing(PlacementView, StaysInProcess):
+    """A read-only placement whose nodes are a group's members. Made by `Group.ring`.
+
+    It is updated in the background until it is closed or garbage-collected, or its block ends. Lookups do no I/O. They
+    raise `Unavailable` while there is no node, and `Misuse` in a forked child.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        turnstile: Turnstile,
+        like: Placement | None,
+        grace_s: float | None,
+        hooks: Sequence[RouteHook],
+    ) -> None:
+        like = HashRing() if like is None else like
+        if not isinstance(like, Placement) or len(like):  # pyright: ignore[reportUnnecessaryIsInstance]
+            raise Misuse(f"ring() takes a placement without nodes, such as Maglev(), not {shown(like)}")
+        if like.ordered:
+            raise Unsupported(f"{type(like).__name__} depends on the order of joins: use HashRing or Rendezvous")
+        self._empty = self._placement = like.copy()
+        self._table, self._hash, self._name = like._table, like._hash, turnstile.name
+        self._is_forked = False
+        self._events = RouteEvents(turnstile.name, hooks)
+        publish = weakref.WeakMethod(self._publish)
+        self._nodes = GroupNodes(session, turnstile, grace_s, lambda *new: (method := publish()) and method(*new))
+        weakref.finalize(self, self._nodes.watch.end).atexit = False
+        _rings.add(self)
+
+    def _publish(self, listed: Nodes, newly_kept: list[str]) -> None:
+        nodes: dict[str, Node] = {}
+        before, placement = self.nodes, self._empty.copy()
+        for name, node in sorted(listed.items()):
+            try:
+                nodes[name] = placement._checked_node(name, Node(*node))
+            except HoldfastError as error:
+                log.warning("the ring of the group %s leaves a member out: %s", self._name, error)
+        try:
+            placement._restore(tuple(nodes), nodes)
+        except HoldfastError as error:
+            log.error("the ring of the group %s cannot follow its members: %s", self._name, error)
+            return
+        self._placement, self._table = placement, placement._table
+        for kind, names in ("added", nodes.keys() - before), ("kept", newly_kept), ("removed", before.keys() - nodes):
+            for name in sorted(names):
+                self._events.add(kind, name)
+        self._events.deliver()
+
+    def _abandon(self) -> None:
+        self._is_forked, self._table = True, self._empty._table
+
+    def _refuse_empty(self) -> Any:
+        if self._is_forked:
+            return Misuse("this ring belongs to the parent process: call ring() again after the fork")
+        return Unavailable(f"the group {self._name} has no member that takes calls")
+
+    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
+        return self._empty._order(table, key_hash)
+
+    def arcs(self, n: int = 1) -> list[tuple[int, tuple[str, ...]]]:
+        return self._placement.arcs(n)
+
+    def fingerprint(self) -> str:
+        return self._placement.fingerprint()
+
+    def to_dict(self) -> dict[str, Any]:
+        return self._placement.to_dict()
+
+    def copy(self) -> Placement:
+        """Return the present state as an ordinary placement."""
+        return self._placement.copy()
+
+    @property
+    def age_s(self) -> float:
+        """How many seconds ago the engine last listed the members."""
+        return self._nodes.age_s
+
+    def close(self) -> None:
+        """Stop following the group. The last state can still be read."""
+        self._nodes.watch.end()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        self.close()
+
+
+own_methods(GroupRing)
