@@ -1,13 +1,8 @@
-"""A phi-accrual failure detector.
+"""A phi-accrual failure detector (Hayashibara, Défago, Yared and Katayama, 2004). No I/O.
 
-The detector learns how regularly the heartbeats arrive. It then turns the time since the last one into a suspicion
-level called phi, which grows without limit. At phi = 3, only one healthy process in a thousand would be silent for that
-long. The user chooses the level at which a process is suspected. See Hayashibara, Défago, Yared and Katayama (2004).
-Akka and Cassandra use the same detector.
-
-Here, a heartbeat is a renewal of the process's lease. An observer notices it because the lease's remaining time goes
-up. All times come from the engine's clock, so a pause of the observer does not make other processes look dead. This
-module does no I/O and reads no clock.
+It learns how regularly heartbeats arrive, and turns a silence into a suspicion: at phi = 3, one healthy process in
+1000 would be silent for that long. A heartbeat is a renewal, which shows as a rise of the lease's remaining time. That
+is the engine's time, so a pause of the observer makes nobody look dead.
 """
 
 from __future__ import annotations
@@ -21,35 +16,31 @@ from statistics import NormalDist
 from ...errors import Misuse, shown
 
 THRESHOLD = 8.0
-"""The default phi at which a member is suspected, as in Akka and Cassandra."""
+"""The default phi at which a process is suspected, as in Akka and Cassandra."""
 
 WINDOW = 100
-"""How many intervals between heartbeats are remembered. At one every 5 s, they cover about eight minutes."""
+"""How many intervals between heartbeats are remembered."""
 
 MIN_DEVIATION_SHARE = 0.1
-"""The least standard deviation, as a share of the mean. Heartbeats are so regular that otherwise one retry would make a
-member look dead. With the defaults, a heartbeat may be half an interval late.
-"""
+"""The least deviation, as a share of the mean. A retried heartbeat may thus be half an interval late."""
 
 MIN_DEVIATION_S = 0.02
-"""The least standard deviation, which allows for the delays of the system's scheduler."""
+"""The least deviation, which allows for the system's scheduler."""
 
 EXPECTED_SHARE = 1 / 3
-"""The first guess at the interval, as a share of the TTL: clients renew three times per TTL."""
+"""The first guess at the interval between heartbeats, as a share of the TTL."""
 
 MAX_GAP_SHARE = 0.75
-"""If two looks are further apart than this share of the mean interval, a heartbeat may have gone unseen, and the
-detector learns nothing from the second.
-"""
+"""Looks that are further apart than this share of the interval may miss a heartbeat, and teach nothing."""
 
 MAX_PHI = 300.0
-"""The highest phi. A float cannot hold a much smaller probability than 1e-300."""
+"""A float cannot hold a chance much below 1e-300."""
 
 _NORMAL = NormalDist()
 
 
 def check_threshold(threshold: float) -> float:
-    """Return ``threshold``. Raises `Misuse` unless it is a number from 0.5 to 100."""
+    """Return ``threshold``. Raises `Misuse` unless it is from 0.5 to 100."""
     number = isinstance(threshold, (int, float)) and not isinstance(threshold, bool)  # pyright: ignore[reportUnnecessaryIsInstance]
     if not number or not 0.5 <= threshold <= 100:
         raise Misuse(
@@ -75,7 +66,7 @@ class FailureDetector:
         self.learn(expected_s)
 
     def learn(self, interval_s: float) -> None:
-        """Take in an interval between two heartbeats."""
+        """Record an interval between two heartbeats."""
         self._intervals.append(interval_s)
         known, count = self._intervals, len(self._intervals)
         self.mean_s = sum(known) / count
@@ -83,59 +74,58 @@ class FailureDetector:
         self.deviation_s = max(math.sqrt(variance), MIN_DEVIATION_SHARE * self.mean_s, MIN_DEVIATION_S)
 
     def phi(self, silent_s: float) -> float:
-        """Return phi for this silence. A normal distribution detects a silent member sooner than an exponential one."""
+        # A normal distribution detects a silence sooner than an exponential one.
         chance = math.erfc((silent_s - self.mean_s) / self.deviation_s / math.sqrt(2)) / 2
         return -math.log10(max(chance, 10**-MAX_PHI))
 
     def silence_s(self, phi: float) -> float:
-        """Return the silence at which `phi` reaches this value."""
+        """Return the silence at which the suspicion reaches ``phi``."""
         return self.mean_s + deviations(phi) * self.deviation_s
 
 
 class HeartbeatHistory:
-    """The heartbeats of one member."""
+    """The renewals of one member's lease."""
 
     __slots__ = ("_threshold", "detector", "length_s", "looked_at", "remaining_s", "renewed_until")
 
     def __init__(self, remaining_s: float, now: float, threshold: float = THRESHOLD) -> None:
         self._threshold = threshold
         self.length_s = remaining_s
-        """An estimate of the TTL: the highest remaining time that the engine has reported."""
+        """The most time that the lease had left, since engines do not list the TTL."""
         self.detector = FailureDetector(remaining_s * EXPECTED_SHARE)
         self.remaining_s, self.looked_at = remaining_s, now
         self.renewed_until = now + remaining_s
 
     def observe(self, remaining_s: float, now: float) -> None:
-        """Take in the time that the lease has left, and learn the interval if it was renewed since the last look."""
+        """Record a look at the lease, and learn from a renewal since the last."""
         gap_s, end = now - self.looked_at, now + remaining_s
         rose = remaining_s - self.remaining_s > self.detector.mean_s / 4
         longer, self.length_s = remaining_s > 1.1 * self.length_s, max(self.length_s, remaining_s)
         self.remaining_s, self.looked_at = remaining_s, now
         if longer:
-            # The lease is longer than assumed, so its heartbeats will be further apart.
+            # The lease is longer than assumed, so its renewals are further apart.
             self.detector, self.renewed_until = FailureDetector(remaining_s * EXPECTED_SHARE), end
         elif gap_s > MAX_GAP_SHARE * self.detector.mean_s:
             self.renewed_until = end
         elif rose:
             interval_s, self.renewed_until = end - self.renewed_until, end
-            # One very long pause must not teach the detector to tolerate long silences.
+            # One long pause must not teach the detector to tolerate long silences.
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # There was no renewal. Network delay can only make an estimate of the end too late.
+            # Not renewed. Network delay can only make `end` too late.
             self.renewed_until = min(self.renewed_until, end)
 
     @property
     def silent_s(self) -> float:
-        """How long before the last look the member last renewed."""
+        """The time from the last renewal to the last look."""
         return max(0.0, self.length_s - self.remaining_s)
 
     @property
     def phi(self) -> float:
-        """The member's phi at the last look. It does not change between looks."""
         return self.detector.phi(self.silent_s)
 
     @property
     def suspect_in_s(self) -> float:
-        """How long until the member is suspected, if it sends no further heartbeat."""
+        """The time until the member is suspected, unless it renews."""
         return self.detector.silence_s(self._threshold) - self.silent_s

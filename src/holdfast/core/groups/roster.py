@@ -1,9 +1,4 @@
-"""Tracks which processes belong to a group and whether they seem alive, by comparing each member
-list with the previous one.
-
-A member's health is only a hint, useful for routing requests. It never decides who owns a resource: only leases do.
-This module does no I/O and reads no clock.
-"""
+"""Tracks a group's members and their health, by comparing each listing with the last. No I/O."""
 
 from __future__ import annotations
 

@@ -15,43 +15,31 @@ from ...routing.breakers import FAILURES, Breaker, Breakers
 from ..data.ages import NodeAges
 
 MOST_TRY_S = 0.1
-"""The default upper limit for the timeout of a first request to a server, in seconds. The store's option ``try_s``
-overrides it. Retries and large requests may get more time.
-"""
+"""The default of the store's ``try_s``: the longest timeout of a first request. Retries and large ones may get more."""
 
 LEAST_TRY_S = 0.05
-"""The lower limit for the timeout of a single request to a server, in seconds. Even a healthy server can be
-this slow when it is busy.
-"""
+"""The shortest timeout of a request. Even a healthy server can be this slow when it is busy."""
 
 LEAST_CONNECT_S, MOST_CONNECT_S = 0.1, 0.25
-"""The lower and upper limits, in seconds, on how long a request waits for a new connection to a healthy server."""
+"""The limits on the wait for a new connection."""
 
 CONNECT_ROUND_TRIPS = 10
-"""Opening a connection may take this many times the server's usual response time. That allows for TLS,
-authentication and the handshake.
-"""
+"""How many usual response times a new connection may take, with TLS and authentication."""
 
 LEAST_HEDGE_S = 0.003
-"""The minimum time in seconds to wait for a server's reply before sending the same request to another
-replica (a hedged request).
-"""
+"""The least wait for a reply before another replica is asked as well."""
 
 FIRST_S = 0.001
-"""The response time in seconds that is assumed for a server that has never been measured. Reads prefer fast servers, so
-a low value makes sure that a new server gets tried.
-"""
+"""The response time that is assumed for a new server. It is low, so that reads try that server."""
 
 FRESH_S = 1.0
-"""For how many seconds a server's measured response time is used to rank it for reads. Older measurements are ignored,
-because a slow server may have recovered.
-"""
+"""For how long a response time ranks its server for reads. A slow one may have recovered since."""
 
 MAX_RETRY_BUDGET = 50.0
-"""The maximum balance of a client's retry budget, as a number of retries. A new client starts with a full budget."""
+"""The most retries that a client saves, and what it starts with."""
 
 PROBE_S = 1.0
-"""The approximate interval in seconds between a client's background health checks of the store's servers."""
+"""The approximate interval between probes."""
 
 
 class NodeVitals(Breaker):
@@ -105,17 +93,13 @@ class NodeHealth(Breakers[NodeVitals]):
         self._suspect_from = math.inf
         self._aside_until = -math.inf
         self.refusing: frozenset[str] = frozenset()
-        """The servers that currently refuse writes. They may still answer reads, but with stale data."""
+        """The servers that refuse writes. Their answers to reads may be stale."""
         self.barred: Mapping[str, Exception] = {}
-        """The servers whose replies must not count towards a quorum, each with an error that says why. The background
-        health check keeps this up to date.
-        """
+        """The servers that must not count towards a quorum, each with the reason. Probes keep this up to date."""
         self.incarnations: Mapping[str, str] = {}
-        """The ID that each server had when it was last seen with its data intact. A server gets a new ID whenever it
-        loses its data, so a different ID in a reply reveals a loss.
+        """The id that each server had when its data was last intact. A server that loses its data gets a new one.
 
-        This is needed only if the store's list of servers is fixed in the program. In that setup, another client could
-        mistake wiped servers for new ones, and create an empty store on them.
+        Only a store with a fixed list of servers needs this: another client could create an empty store on wiped ones.
         """
         self.ages = NodeAges(now)
         self._saved_retries = self._most_retries = MAX_RETRY_BUDGET
@@ -125,7 +109,6 @@ class NodeHealth(Breakers[NodeVitals]):
         self.refusing = self.refusing.intersection(self._all)
 
     def answered(self, name: str, took_s: float) -> None:
-        """Record that a server has answered a request, and how many seconds it took."""
         vitals = self._all.get(name)
         if vitals is None:
             return
@@ -141,21 +124,18 @@ class NodeHealth(Breakers[NodeVitals]):
         vitals = self._all.get(name)
         if vitals is not None and vitals.failures:
             if vitals.openings:
-                # This replica has missed writes, because the client sent it none while its circuit breaker was open.
-                # Avoid reading from it for a while, to let it catch up.
+                # It got no writes while it rested, so let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.is_hinted = False
             self._close(name, vitals)
 
     def probe_answered(self, name: str) -> None:
-        """Record that a server has answered one of the regular checks of its state."""
         vitals = self._all.get(name)
         if vitals is None:
             return
         now = self.now()
         if vitals.probed_at is not None:
-            # Cap the interval that the failure detector learns from. Otherwise a single outage would teach it
-            # that long silences are normal.
+            # One outage must not teach the detector that long silences are normal.
             longest_s = vitals.detector.silence_s(THRESHOLD)
             vitals.detector.learn(min(now - vitals.probed_at, longest_s))
         vitals.probed_at = now
@@ -163,7 +143,6 @@ class NodeHealth(Breakers[NodeVitals]):
         self._suspect_from = min(one.suspect_at for one in self._all.values())
 
     def timed_out(self, name: str) -> None:
-        """Record that a server has not answered a request in time."""
         self._count_failure(name, FAILURES, None)
 
     def failed(self, name: str, error: Exception) -> None:
@@ -171,7 +150,6 @@ class NodeHealth(Breakers[NodeVitals]):
         self._count_failure(name, 1, error)
 
     def refused_write(self, name: str) -> None:
-        """Record that a server refuses writes."""
         vitals = self._all.get(name)
         if vitals is not None:
             vitals.missed_at = self.now()
@@ -179,7 +157,7 @@ class NodeHealth(Breakers[NodeVitals]):
                 self.refusing |= {name}
 
     def missed_write(self, name: str) -> None:
-        """Record that the server ``name`` did not acknowledge a write, so its data may be out of date."""
+        """Record that a server did not acknowledge a write."""
         vitals = self._all.get(name)
         if vitals is not None:
             vitals.missed_at = self.now()
@@ -193,12 +171,11 @@ class NodeHealth(Breakers[NodeVitals]):
         return True
 
     def accepted_write(self, name: str) -> None:
-        """Record that the server ``name`` accepts writes, and remove it from the set of servers that refuse them."""
         if name in self.refusing:
             self.refusing -= {name}
 
     def set_aside(self, name: str, for_s: float = FRESH_S) -> None:
-        """Avoid the server ``name`` for the next ``for_s`` seconds, so that reads prefer other servers."""
+        """Have reads prefer other servers for a while."""
         vitals = self._all.get(name)
         if vitals is not None:
             vitals.aside_until = max(vitals.aside_until, self.now() + for_s)
@@ -226,9 +203,7 @@ class NodeHealth(Breakers[NodeVitals]):
         )
 
     def is_current(self, name: str) -> bool:
-        """Return whether the replica ``name`` is up to date, as far as this client knows. Reads that ask only one
-        replica check this before trusting the reply.
-        """
+        """Return whether a replica is up to date as far as this client knows, so that a read may ask it alone."""
         if self.all_well:
             return True
         vitals = self._all.get(name)
@@ -247,25 +222,19 @@ class NodeHealth(Breakers[NodeVitals]):
 
     @property
     def all_well(self) -> bool:
-        """Return whether all servers of the store seem healthy."""
         if self._down or self.refusing or self.barred:
             return False
         return self._aside_until <= self.now() < self._suspect_from
 
     def order(self, names: Sequence[str]) -> Sequence[str]:
-        """Return the server ``names`` in the order in which to ask them: servers that are unavailable, or may have
-        missed writes, are moved to the end.
-        """
+        """Move the servers that are away, or may have missed writes, to the end."""
         if self.all_well:
             return names
         away = self._left_out()
         return sorted(names, key=lambda name: (name in away, self.is_suspect(name)))
 
     def quickest(self, names: Sequence[str]) -> Sequence[str]:
-        """Return the servers ``names`` in the order in which to ask them: randomized, but with
-        faster ones likely to be first.
-        """
-        # Sort unresponsive or possibly stale servers to the end of the list, however fast they usually are.
+        """Like `order`, but shuffled so that faster servers tend to be first."""
         away, since = self._left_out(), self.now() - FRESH_S
 
         def rank(name: str) -> tuple[bool, bool, float]:
@@ -281,14 +250,12 @@ class NodeHealth(Breakers[NodeVitals]):
         return LEAST_HEDGE_S if vitals is None else max(LEAST_HEDGE_S, vitals.mean_s + 4 * vitals.deviation_s)
 
     def try_s(self, names: Iterable[str]) -> float:
-        """Return the timeout in seconds for one attempt of a request to the servers ``names``, based on how long the
-        slowest of them usually takes.
-        """
+        """Return the timeout of one attempt, by the slowest of these servers."""
         usual_s = max(map(self.usual_s, names), default=FIRST_S)
         return min(self._most_try_s, max(LEAST_TRY_S, 3 * usual_s))
 
     def connect_s(self, name: str) -> float:
-        """Return how many seconds to wait for a new connection to a server: less if the server is known to be fast."""
+        """Return how long to wait for a new connection."""
         vitals = self._all.get(name)
         if vitals is None or vitals.answered_at == -math.inf:
             return MOST_CONNECT_S
