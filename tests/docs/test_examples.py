@@ -95,3 +95,10 @@ def test_the_embedded_engine_is_named_once_and_not_warned_of_by_each_process(tmp
     )
     assert "1 value seen" in done.stdout
     assert "no engine was named" not in done.stderr
+
+
+@pytest.mark.slow
+def test_a_routed_service_fails_no_request_while_servers_die_join_and_drain(redis_url: str) -> None:
+    told = run(redis_url, "routed_service", "--ttl", "6")
+    assert "answered by 4 servers, and none failed" in told
+    assert "avoided" in told

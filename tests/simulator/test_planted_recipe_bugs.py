@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from holdfast.core import barrier, election, eviction, hand_over, held_leases, latch, lease_holder, once, worker_ids
+from holdfast.core.groups.nodes import GroupNodes
 from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both, extending, several
 from holdfast.core.locks.kept_lease import KeptLease
@@ -18,6 +19,8 @@ from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
+from holdfast.routing.breakers import Breakers
+from holdfast.routing.routes import Routes
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
@@ -172,6 +175,24 @@ BUGS = {
     ),
     "nobody is ever suspected": Bug(
         "health", "suspicions: dead", Roster, "update", "known.heartbeats.suspect_in_s <= 0", "False"
+    ),
+    "a ring believes an engine that has lost its data": Bug(
+        "ring", "steadiness: dropped", GroupNodes, "_update", "if is_forgotten else", "if False else"
+    ),
+    "a ring overlooks an outage that ended only some leases": Bug(
+        "ring", "steadiness: dropped", GroupNodes, "_update", "self.age_s > self._shortest_s / 2", "False"
+    ),
+    "a ring keeps a draining member": Bug(
+        "ring", "steadiness: undrained", GroupNodes, "_update", "if claim.id in self._draining", "if False"
+    ),
+    "a ring keeps the dead for ever": Bug("ring", "ring: missed", GroupNodes, "_update", "now < until and ", ""),
+    "every call tests an avoided node": Bug("router", "routes: trials", Routes, "_choose", "now + TRIAL_S", "now"),
+    "a router never takes a node back": Bug(
+        "router", "promises: a node that is well again", Routes, "_choose", "not tried and", "False and"
+    ),
+    "a router retries without a budget": Bug("router", "routes: budget", Routes, "next", "self.may_retry()", "True"),
+    "a router avoids most nodes": Bug(
+        "router", "promises: at most half", Breakers, "_avoidable", "size * self._max_avoided", "size"
     ),
     "a new weight does not count": Bug(
         "balancing", "balanced: unshared", assignment.Assignment, "renewed", "one.weight is not None", "False"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from .._util.interruptions import raise_interruption
 from ..errors import Misuse, shown
@@ -45,7 +45,7 @@ class RouteEvents:
     """Collects events under a mutex, to call the hooks outside it. Their errors are logged."""
 
     def __init__(self, name: str, hooks: Sequence[RouteHook]) -> None:
-        if callable(hooks) or not all(map(callable, hooks)):
+        if not isinstance(cast(object, hooks), Sequence) or not all(map(callable, hooks)):
             raise Misuse(f"hooks must be a list of functions, not {shown(hooks)}")
         self._name, self._hooks = name, tuple(hooks)
         self._due: deque[RouteEvent] = deque()

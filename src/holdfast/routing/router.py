@@ -52,7 +52,9 @@ class RouterBase:
         hooks: Sequence[RouteHook] = (),
     ) -> None:
         _check(isinstance(cast(object, placement), PlacementView), "placement", "a ring, such as HashRing", placement)
-        kinds: tuple[Any, ...] = retry_on if isinstance(retry_on, tuple) else (retry_on or Exception,)
+        kinds: tuple[Any, ...] = (
+            retry_on if isinstance(retry_on, tuple) else (Exception if retry_on is None else retry_on,)
+        )
         are_errors = all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds)
         _check(are_errors, "retry_on", "a class of Exception, or a tuple of them", retry_on)
         _check(is_whole(tries) and tries >= 1, "tries", "a whole number from 1", tries)

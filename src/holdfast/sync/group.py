@@ -51,15 +51,14 @@ class Group:
         return membership
 
     def members(self, timeout_s: float | None = None) -> list[Member]:
-        """Return the live members of this group of processes, in the order in which they joined.
+        """Return the live members, in the order in which they joined.
 
-        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds. The default is the client's
-        request timeout, ``patience_s``.
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, by default ``patience_s``.
         """
         return drive(groups.members(self._client.session, self._turnstile, timeout_s))
 
     def watch(self, timeout_s: float | None = None) -> Iterator[list[Member]]:
-        """Yield a list of the group's current members, and then a new list each time a member joins or leaves.
+        """Yield the list of members, and a new list each time a member joins or leaves.
 
         If changes come quickly, intermediate lists may be skipped, but the latest list is always yielded. The iterator
         ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It keeps waiting while the
@@ -69,33 +68,20 @@ class Group:
         return follow(session, groups.watch(session, self._turnstile), timeout_s)
 
     def events(self, timeout_s: float | None = None, *, threshold: float = THRESHOLD) -> Iterator[MemberEvent]:
-        """Yield a `MemberEvent` whenever a process joins this group, leaves it, or seems to have failed.
+        """Yield a `MemberEvent` whenever a member joins, leaves or seems to have failed; first JOINED for each present.
 
-        - JOINED: the process has joined. At the start, you get this event for each current member.
-        - SUSPECT: it has sent no heartbeat for unusually long. It may still be alive, so use this only as a
-          hint for routing requests.
-        - ALIVE: a suspected process has sent a heartbeat again.
-        - LEFT: it has left on purpose.
-        - GONE: its membership has expired.
+        A SUSPECT member may still be alive, so use that only as a hint. A higher ``threshold`` tolerates a longer
+        silence. At the default of 8, a healthy member is silent for that long with a chance of 1 in ``10 ** 8``.
 
-        A higher ``threshold`` tolerates a longer silence, and so gives fewer false SUSPECT events. At the default of 8,
-        the estimated chance that a healthy member is silent for that long is 1 in ``10 ** 8``.
-
-        The iterator ends after ``timeout_s`` seconds without an event; by default it never ends. It waits through
-        outages of the engine, but raises `Unavailable` if it times out during one.
+        The iterator ends after ``timeout_s`` seconds without an event, and treats outages as `watch` does.
         """
         session = self._client.session
         return follow(session, groups.MemberEvents(session, self._turnstile, threshold), timeout_s)
 
     def health(self, *, threshold: float = THRESHOLD) -> Health:
-        """Return a `Health` object that shows which members of this group are alive. It is updated in the
-        background until you close it.
+        """Return a view of which members are alive, which is updated in the background until you close it.
 
-        A member is suspected of having failed if its heartbeats stop for unusually long. A higher
-        ``threshold`` tolerates a longer silence. At the default of 8, the chance that a healthy member is
-        silent for that long is 1 in ``10 ** 8``.
-
-        Raises `Unavailable` if the engine cannot be reached.
+        ``threshold`` is as for `events`. Raises `Unavailable` if the engine does not answer.
         """
         health = Health(self._client.session, self._turnstile, threshold)
         drive(health._open())  # pyright: ignore[reportPrivateUsage]
