@@ -17,7 +17,7 @@ from holdfast.model import UNBOUNDED
 
 from ..checks import peace
 from ..host import Exposed, Host, Interrupted
-from ..plan import SERVER, Plan
+from ..plan import SERVER, Fault, Plan
 from .application import SimulatedClient, check_promises, expect
 from .base import Workload, do_work, release_lease
 from .groups import WATCHERS, Membership, group
@@ -58,6 +58,9 @@ class Ring(Workload):
         if plan.seed % 2:
             return plan
         faults = tuple(fault for fault in plan.faults if fault.on == SERVER and fault.kind in OUTAGES)
+        if plan.seed % 4:  # an outage that ends some leases, and not others
+            halt = Fault(plan.ttl_s / 2, "halt", SERVER, round(plan.ttl_s * Random(plan.seed).uniform(0.6, 1), 6))
+            plan, faults = plan.but(work_s=2 * plan.ttl_s), (halt,)
         hosts = Random(plan.seed).choice((2, 4))
         rates = (*(plan.rates[:1] * hosts), *plan.rates[plan.hosts :])
         return plan.but(faults=faults, hosts=hosts, rates=rates, base_s=0.0002, has_slow_messages=False)

@@ -36,10 +36,11 @@ class Fleet:
             node: (
                 random.choice(("refuses", "stopped")),
                 begin := random.uniform(0, 1),
-                random.uniform(begin, TROUBLE_S),
+                random.uniform(begin + 0.5, TROUBLE_S),
             )
             for node in random.sample(self.nodes, random.choice((1, 1, 2, len(self.nodes))))
         }
+        self.retries = FIRST_RETRIES if len(self.troubles) == 1 else 3.0
         self.changes = random.random() < 0.3
         self.options: dict[str, Any] = {
             "retry_share": random.choice((0.0, 0.2)),
@@ -92,8 +93,8 @@ class Routing(Workload):
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
-        """Move the faults into the time in which nodes have trouble."""
-        faults = [fault._replace(at=round(fault.at % TROUBLE_S, 6)) for fault in plan.faults]
+        """Move the faults into the time in which nodes have trouble. Half of the runs have only that trouble."""
+        faults = [fault._replace(at=round(fault.at % TROUBLE_S, 6)) for fault in plan.faults if plan.seed % 2]
         return plan.but(faults=tuple(sorted(faults)), think_s=0.0)
 
     def begin(self, host: Host) -> None:
@@ -105,6 +106,7 @@ class Routing(Workload):
             host.note("route", change=event.kind, node=event.node, start=host.starts)
 
         host.memory.update(fleet=fleet, ring=ring, router=SimulatedRouter(host, ring, hooks=[note], **fleet.options))
+        host.memory["router"]._routes._saved_retries = fleet.retries
 
     async def round(self, host: Host) -> bool:
         fleet, ring, router = host.memory["fleet"], host.memory["ring"], host.memory["router"]
@@ -179,7 +181,7 @@ def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
             calls[call].append(event["node"])
             earned = fleet.options["retry_share"] if event["first"] else -(call not in free)
             free.discard(call)
-            budgets[router] = budgets.get(router, FIRST_RETRIES) + earned
+            budgets[router] = budgets.get(router, fleet.retries) + earned
             if budgets[router] < -1e-6 and not fleet.options["hedge_s"]:  # a hedged call's send begins a moment later
                 verdict.add("budget", f"{event['who']} retries beyond its budget", event)
             if event["first"] and route in avoided:
