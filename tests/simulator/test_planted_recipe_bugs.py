@@ -177,16 +177,19 @@ BUGS = {
         "health", "suspicions: dead", Roster, "update", "known.heartbeats.suspect_in_s <= 0", "False"
     ),
     "a ring believes an engine that has lost its data": Bug(
-        "ring", "steadiness: dropped", GroupNodes, "_update", "if is_forgotten else", "if False else"
+        "ring", "steadiness: dropped", GroupNodes, "_update", "if is_forgotten else", "if False else", range(28, 1500, 4)
     ),
     "a ring overlooks an outage that ended only some leases": Bug(
-        "ring", "steadiness: dropped", GroupNodes, "_update", "self.age_s > self._shortest_s / 2", "False"
+        "ring", "steadiness: dropped", GroupNodes, "_update", "self.age_s > self._shortest_s / 2", "False",
+        range(38, 1500, 4),
     ),
     "a ring keeps a draining member": Bug(
         "ring", "steadiness: undrained", GroupNodes, "_update", "if claim.id in self._draining", "if False"
     ),
     "a ring keeps the dead for ever": Bug("ring", "ring: missed", GroupNodes, "_update", "now < until and ", ""),
-    "every call tests an avoided node": Bug("router", "routes: trials", Routes, "_choose", "now + TRIAL_S", "now"),
+    "every call tests an avoided node": Bug(
+        "router", "routes: trials", Routes, "_choose", "now + TRIAL_S", "now", range(22, 1500, 2)
+    ),
     "a router never takes a node back": Bug(
         "router", "promises: a node that is well again", Routes, "_choose", "not tried and", "False and"
     ),

@@ -60,9 +60,9 @@ class Group:
     def watch(self, timeout_s: float | None = None) -> Iterator[list[Member]]:
         """Yield the list of members, and a new list each time a member joins or leaves.
 
-        If changes come quickly, intermediate lists may be skipped, but the latest list is always yielded. The iterator
-        ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It keeps waiting while the
-        engine is unreachable, and raises `Unavailable` if the timeout expires during that time.
+        Quick changes may be skipped, but the latest list is always yielded. The iterator ends after ``timeout_s``
+        seconds without a change; by default it never ends. It waits through outages of the engine, but raises
+        `Unavailable` if it times out during one.
         """
         session = self._client.session
         return follow(session, groups.watch(session, self._turnstile), timeout_s)
