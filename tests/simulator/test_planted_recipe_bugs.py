@@ -177,7 +177,8 @@ BUGS = {
         "health", "suspicions: dead", Roster, "update", "known.heartbeats.suspect_in_s <= 0", "False"
     ),
     "a ring believes an engine that has lost its data": Bug(
-        "ring", "steadiness: dropped", GroupNodes, "_update", "if is_forgotten else", "if False else", range(28, 1500, 4)
+        "ring", "steadiness: dropped", GroupNodes, "_update", "if is_forgotten else", "if False else",
+        range(28, 1500, 4)
     ),
     "a ring overlooks an outage that ended only some leases": Bug(
         "ring", "steadiness: dropped", GroupNodes, "_update", "self.age_s > self._shortest_s / 2", "False",
