@@ -7,14 +7,12 @@ import math
 import pytest
 
 from holdfast.errors import Misuse, Unavailable
+from holdfast.routing.breakers import FAILURES, MOST_REST_S, RETRIES
 from holdfast.store.data.requests import RequestOrigin, Round, WriteRecords
 from holdfast.store.transport.node_health import (
-    FAILURES,
     LEAST_TRY_S,
     MAX_RETRY_BUDGET,
-    MOST_REST_S,
     MOST_TRY_S,
-    RETRIES,
     NodeHealth,
 )
 from holdfast.store.transport.round_progress import RoundProgress
