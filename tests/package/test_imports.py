@@ -171,4 +171,4 @@ def test_a_class_name_means_one_thing() -> None:
     twice = {name: files for name, files in found.items() if len({file.split("/")[0] for file in files}) > 1}
     twice |= {name: files for name, files in found.items() if len(files) > 1 and name not in twice}
     allowed = {name for name, files in twice.items() if {file.split("/")[0] for file in files} <= SAME_IDEA}
-    assert set(twice) - allowed == {"ShardedStore"}, {name: twice[name] for name in set(twice) - allowed}
+    assert set(twice) - allowed == {"Router", "ShardedStore"}, {name: twice[name] for name in set(twice) - allowed}

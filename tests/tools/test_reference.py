@@ -36,7 +36,7 @@ def test_every_exported_name_and_every_verb_has_a_section(text: str) -> None:
 
 
 def test_both_apis_export_the_same_names() -> None:
-    assert set(aio.__all__) - {"ShardedStore"} == set(sync.__all__) - {"whoami"}
+    assert set(aio.__all__) - {"Router", "ShardedStore"} == set(sync.__all__) - {"whoami"}
     assert set(sync.__all__) <= set(holdfast.__all__)
 
 

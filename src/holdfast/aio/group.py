@@ -17,7 +17,7 @@ from .lifetime import AsyncClientBase
 from .watch import follow
 
 if TYPE_CHECKING:
-    from ..hooks import RouteHook
+    from ..hooks.route_event import RouteHook
     from ..placement import Placement
     from ..routing.group_ring import GroupRing
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ..errors import Misuse
 from .event import ENDS, KINDS, NOT_HELD, Event, Hook
 from .logs import log_events
-from .route_event import RouteEvent, RouteHook
+from .route_event import RouteEvent
 
 if TYPE_CHECKING:
     from opentelemetry.metrics import MeterProvider

@@ -19,7 +19,7 @@ from .lifetime import ClientBase
 from .watch import follow
 
 if TYPE_CHECKING:
-    from ..hooks import RouteHook
+    from ..hooks.route_event import RouteHook
     from ..placement import Placement
     from ..routing.group_ring import GroupRing
 
