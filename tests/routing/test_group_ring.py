@@ -45,6 +45,7 @@ def test_a_ring_places_keys_as_a_new_placement_over_the_members_does(api: Api, k
             await go(members["d"].release())
             assert await after(hf, 0.1, ring) == "abc"
             fixed = kind({name: nodes[name] for name in "cba"}, **options)
+            assert ring.algorithm == kind.algorithm
             assert ring.locate(range(99)) == fixed.locate(range(99))
             assert [ring.get_nodes(key, 3) for key in range(30)] == [fixed.get_nodes(key, 3) for key in range(30)]
             assert (ring.fingerprint(), ring.to_dict()) == (fixed.fingerprint(), ring.copy().to_dict())

@@ -23,7 +23,7 @@ from ..placement.ring import HashRing
 from ..placement.view import PlacementView
 
 _rings: weakref.WeakSet[GroupRing] = weakref.WeakSet()
-forks.in_child(lambda: [ring._abandon() for ring in _rings])
+forks.in_child(lambda: list(map(GroupRing._abandon, _rings)))
 
 
 class GroupRing(PlacementView, StaysInProcess):
@@ -48,6 +48,7 @@ class GroupRing(PlacementView, StaysInProcess):
             raise Unsupported(f"{type(like).__name__} depends on the order of joins: use HashRing or Rendezvous")
         self._empty = self._placement = like.copy()
         self._table, self._hash, self._name = like._table, like._hash, turnstile.name
+        vars(self).update({name: getattr(like, name) for name in ("algorithm", "weighted", "minimal")})
         self._is_forked = False
         self._events = RouteEvents(turnstile.name, hooks)
         publish = weakref.WeakMethod(self._publish)

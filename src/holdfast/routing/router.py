@@ -30,7 +30,7 @@ T = TypeVar("T")
 _NO_ROUTE = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
 
 _all_routes: weakref.WeakSet[Routes] = weakref.WeakSet()
-forks.in_child(lambda: [routes.forget_tries() for routes in _all_routes])
+forks.in_child(lambda: list(map(Routes.forget_tries, _all_routes)))
 
 
 class RouterBase:

@@ -150,12 +150,12 @@ class Routes(Breakers[Route]):
                 break
         if chosen and full:
             self._events.add("spilled", full, f"to {chosen}")
-        if (node := chosen or full or resting) is None:
+        if (chosen := chosen or full or resting) is None:
             return None
-        route = self._all[node]
+        route = self._all[chosen]
         route.load += 1
         self._load += 1
-        return node, route, route.era, now, is_trial
+        return chosen, route, route.era, now, is_trial
 
     def _update(self) -> None:
         if self._placement._table is not self._table:
