@@ -140,7 +140,7 @@ def _memcached(servers: Sequence[Any], stack: contextlib.ExitStack, *, is_routed
         return lambda key: router.call(key, lambda node: node if clients[node].set(key, b"", noreply=False) else "")
     hashed = HashClient([server.address for server in servers], use_pooling=True, **options)
     stack.callback(hashed.close)
-    return lambda key: hashed.hasher.get_node(key) if hashed.set(key, b"", noreply=False) else ""
+    return lambda key: str(hashed.hasher.get_node(key)) if hashed.set(key, b"", noreply=False) else ""
 
 
 def _routed(servers: Sequence[Any], _: object, **options: Any) -> Ask:

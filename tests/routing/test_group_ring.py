@@ -34,7 +34,7 @@ async def after(hf: Any, seconds: float, ring: Any) -> str:
 @pytest.mark.parametrize("kind", [HashRing, Rendezvous, Maglev, Ketama])
 def test_a_ring_places_keys_as_a_new_placement_over_the_members_does(api: Api, kind: Any) -> None:
     nodes = {"c": Node(2, "x y"), "a": Node(1, "x y"), "d": Node(), "b": Node(3)}
-    options = {"table_size": 251} if kind is Maglev else {}
+    options: dict[str, Any] = {"table_size": 251} if kind is Maglev else {}
 
     async def scenario(hf: Any) -> None:
         async with held(await go(hf.group("web").ring(kind(**options)))) as ring:

@@ -162,10 +162,9 @@ def test_when_all_fail_half_is_avoided_and_retries_stay_in_the_budget(fleet: Fle
     fleet.open(list(nodes))
     fleet.refuse(*nodes)
     for key in range(400):
-        with pytest.raises(ConnectionRefusedError) as caught:
+        with pytest.raises(ConnectionRefusedError, match="the router tried"):
             fleet.call(key)
         assert len(fleet.router.avoided()) <= most
-    assert caught.value.__notes__[-1] == f"the router tried {fleet.sent[-1]}" or len(nodes) > 1
     assert len(fleet.router.avoided()) == most
     assert len(fleet.sent) - 400 == pytest.approx(FIRST_RETRIES + 0.2 * 400 if most else 0, abs=1)
     assert ("throttled" in fleet.kinds()) == bool(most)

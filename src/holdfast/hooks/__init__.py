@@ -31,7 +31,6 @@ __all__ = [
     "Event",
     "Hook",
     "RouteEvent",
-    "RouteHook",
     "log_events",
     "opentelemetry",
     "prometheus",

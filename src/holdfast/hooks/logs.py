@@ -11,9 +11,11 @@ from .route_event import RouteEvent
 log = get_logger("holdfast.lease")
 route_log = get_logger("holdfast.route")
 
-LEVELS = {"lost": logging.ERROR, "unsure": logging.WARNING, "gave_up": logging.INFO}
-LEVELS |= dict.fromkeys(("avoided", "kept"), logging.WARNING)
-LEVELS |= dict.fromkeys(("restored", "added", "removed"), logging.INFO)
+LEVELS = {
+    "lost": logging.ERROR,
+    **dict.fromkeys(("unsure", "avoided", "kept"), logging.WARNING),
+    **dict.fromkeys(("gave_up", "restored", "added", "removed"), logging.INFO),
+}
 
 
 class LeaseLogRecord(logging.LogRecord):

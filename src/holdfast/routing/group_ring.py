@@ -51,8 +51,13 @@ class GroupRing(PlacementView, StaysInProcess):
         vars(self).update({name: getattr(like, name) for name in ("algorithm", "weighted", "minimal")})
         self._is_forked = False
         self._events = RouteEvents(turnstile.name, hooks)
-        publish = weakref.WeakMethod(self._publish)
-        self._nodes = GroupNodes(session, turnstile, grace_s, lambda *new: (method := publish()) and method(*new))
+        method = weakref.WeakMethod(self._publish)
+
+        def publish(listed: Nodes, newly_kept: list[str]) -> None:
+            if alive := method():
+                alive(listed, newly_kept)
+
+        self._nodes = GroupNodes(session, turnstile, grace_s, publish)
         weakref.finalize(self, self._nodes.watch.end).atexit = False
         _rings.add(self)
 
