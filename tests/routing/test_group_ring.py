@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 import holdfast
-from holdfast import HashRing, Jump, Maglev, Misuse, MultiProbe, Node, Rendezvous, Unavailable, Unsupported
+from holdfast import HashRing, Jump, Maglev, Misuse, MultiProbe, Node, Unavailable, Unsupported
 from holdfast.core.groups.roster import NODE
 from holdfast.hooks import RouteEvent
 from holdfast.lab.servers import eventually
-from holdfast.placement import Ketama
+from holdfast.placement import ALGORITHMS
 from tests.core.groups.test_group import cut_off
 from tests.support.apis import Api, go, held
 from tests.support.engines import DOCUMENT_STORES, EXCLUSIVE, SAME_ENGINE_ELSEWHERE, SHARED
@@ -31,9 +31,11 @@ async def after(hf: Any, seconds: float, ring: Any) -> str:
     return "".join(ring.nodes)
 
 
-@pytest.mark.parametrize("kind", [HashRing, Rendezvous, Maglev, Ketama])
+@pytest.mark.parametrize("kind", [kind for kind in ALGORITHMS.values() if not kind.ordered])
 def test_a_ring_places_keys_as_a_new_placement_over_the_members_does(api: Api, kind: Any) -> None:
     nodes = {"c": Node(2, "x y"), "a": Node(1, "x y"), "d": Node(), "b": Node(3)}
+    if not kind.weighted:
+        nodes = {name: node._replace(weight=1) for name, node in nodes.items()}
     options: dict[str, Any] = {"table_size": 251} if kind is Maglev else {}
 
     async def scenario(hf: Any) -> None:
@@ -45,6 +47,11 @@ def test_a_ring_places_keys_as_a_new_placement_over_the_members_does(api: Api, k
             await go(members["d"].release())
             assert await after(hf, 0.1, ring) == "abc"
             fixed = kind({name: nodes[name] for name in "cba"}, **options)
+            assert (
+                holdfast.Router(ring).call(7, str)
+                == holdfast.Router(ring, max_load=2).call(7, str)
+                == fixed.get_node(7)
+            )
             assert ring.algorithm == kind.algorithm
             assert ring.locate(range(99)) == fixed.locate(range(99))
             assert [ring.get_nodes(key, 3) for key in range(30)] == [fixed.get_nodes(key, 3) for key in range(30)]

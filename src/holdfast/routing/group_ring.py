@@ -18,6 +18,7 @@ from ..hooks.route_event import RouteEvents, RouteHook
 from ..model import Turnstile
 from ..placement._kernel import Table, own_methods
 from ..placement.base import Placement
+from ..placement.hashing import Key
 from ..placement.node import Node
 from ..placement.ring import HashRing
 from ..placement.view import PlacementView
@@ -88,8 +89,8 @@ class GroupRing(PlacementView, StaysInProcess):
             return Misuse("this ring belongs to the parent process: call ring() again after the fork")
         return Unavailable(f"the group {self._name} has no member that takes calls")
 
-    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        return self._empty._order(table, key_hash)
+    def _order_of(self, table: Table, key: Key) -> Iterator[str]:
+        return self._empty._order_of(table, key)
 
     def arcs(self, n: int = 1) -> list[tuple[int, tuple[str, ...]]]:
         return self._placement.arcs(n)

@@ -130,10 +130,12 @@ class Routes(Breakers[Route]):
 
     def _choose(self, key: Key, tried: list[str]) -> Try | None:
         self._update()
-        table, now = self._table, self.now()
+        if not self._all:
+            return None
+        placement, table, now = self._placement, self._table, self.now()
         full = resting = chosen = None
         is_trial = False
-        for node in self._placement._preference(table, table.hash(key), frozenset(tried)) if self._all else ():
+        for node in placement._preference(table, placement._order_of(table, key), frozenset(tried)):
             route = self._all[node]
             if node in self._avoided:
                 if not tried and now >= route.try_again_at:
