@@ -9,6 +9,7 @@ from holdfast import aio
 from holdfast.core.locks.waiting import Poll
 from holdfast.errors import LeaseLost, Unavailable
 
+from ..backends.documents import Documents, features_of
 from ..checks.agreement import prompt_s
 from ..checks.peace import is_peaceful
 from ..host import Held, Host
@@ -117,6 +118,7 @@ class Claimants(Application):
         options: dict[str, Any] = {"ttl_s": host.ttl_s(), "payload": payload}
         lock = client.lock(name, **options) if permits == 1 else client.semaphore(name, permits, **options)
         with Attempt(host, lock._spec.turnstile.address) as attempt:
+            await lock.waiters()  # a client's first request may take seconds, which are no wait in the queue
             asked_at = now()
             async with lock as lease:
                 with attempt.holding(lease):
@@ -128,12 +130,21 @@ class Claimants(Application):
                     if is_peaceful(plan) and not plan.has_slow_messages:
                         mine = [one for one in holders if one.token == lease.token]
                         expect(host, [(one.owner, one.payload) for one in mine] == [(host.name, payload)], SEES_ITSELF)
-                        slack_s = prompt_s(plan, self.backend) + UNNOTED_S + (seen_at - asked_at) / 50
+                        slack_s = prompt_s(plan, host.backend) + UNNOTED_S + (seen_at - asked_at) / 50
+                        slack_s += _skew_s(host)
                         for one in mine:
                             is_right = looked_at - got_at - slack_s <= one.held_s <= seen_at - got_at + slack_s
                             is_right &= abs(one.waited_s - (got_at - asked_at)) <= slack_s
                             expect(host, is_right, "held and waiting time are apart", seen=repr(one))
         return attempt.acquired
+
+
+def _skew_s(host: Host) -> float:
+    """Return by how much the hosts' dates differ, if the engine has no exact clock and so has to go by theirs."""
+    if not isinstance(host.backend, Documents) or features_of(host.plan).clock == "time":
+        return 0.0
+    dates = [other.clock.wall() for other in host.environment.hosts]
+    return max(dates) - min(dates)
 
 
 SEES_ITSELF = "a holder finds itself among the holders"

@@ -219,6 +219,7 @@ def violations(plan: Plan) -> list[str]:
 
 
 SLOW = (
+    "locks are taken in the caller's order",
     "a request reaches later leaders",
     "nobody steps aside for the named successor",
     "a leader whose record was replaced is never asked",
