@@ -143,7 +143,7 @@ def _skew_s(host: Host) -> float:
     """Return by how much the hosts' dates differ, if the engine has no exact clock and so has to go by theirs."""
     if not isinstance(host.backend, Documents) or features_of(host.plan).clock == "time":
         return 0.0
-    dates = [other.clock.wall() for other in host.environment.hosts]
+    dates: list[float] = [other.clock.wall() for other in host.environment.hosts]
     return max(dates) - min(dates)
 
 
