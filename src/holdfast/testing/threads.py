@@ -140,6 +140,10 @@ class Clock:
         with self.changed:
             thread.start()
             self._spawned.add(thread)
+            # The renewer's calls run one after the other, so that a test takes the same steps every time.
+            until = monotonic() + REAL_S * (threading.current_thread() in self._spawned)
+            while thread.is_alive() and not self._is_idle(thread) and monotonic() < until:
+                self.changed.wait(0.0005)
 
     @contextlib.contextmanager
     def _waiting(self, mailbox: FakeThreadMailbox, deadline: float) -> Generator[threading.Thread]:
