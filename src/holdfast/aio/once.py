@@ -1,4 +1,4 @@
-"""Once per period and once per key, for the asyncio API."""
+"""Work that runs once, for the asyncio API."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class _OnceBase:
 
 
 class Once(_OnceBase):
-    """Work that runs once for a key, and whose result duplicates get. Made by `Client.once`."""
+    """Work that runs once for a key. Made by `Client.once`."""
 
     async def call(self, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call ``function`` unless the key has a result, and return the result: JSON of up to 4,096 bytes.

@@ -1,6 +1,6 @@
 """Work that is done once. A call holds a lock while it runs, and leaves a record.
 
-For a period, the record is a cell. A call is judged by its own machine's wall clock, which is the clock that fired it.
+For a period, the record is a cell. A call is judged by the wall clock that fired it.
 For a key, the record is a *mark*: a detached claim, which has a payload and expires by itself.
 """
 
@@ -35,7 +35,7 @@ LAYOUT = 1
 
 
 class Run:
-    """One call, which may turn out to be a duplicate."""
+    """One call, which may be a duplicate."""
 
     _lease: ClaimState
 
@@ -224,7 +224,7 @@ async def set_mark(session: Session, name: str, keep_s: float, payload: bytes = 
 
 
 async def remove_mark(session: Session, name: str, claim_id: str | None = None) -> bool:
-    """Remove the mark ``name``, if it is ``claim_id`` or that is None. Return whether there was such a mark."""
+    """Remove the mark ``name``, if it is ``claim_id`` or that is None. Return whether it was there."""
     found = await _find_mark(session, name)
     if found is None or claim_id not in (None, found.id):
         return False

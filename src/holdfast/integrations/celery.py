@@ -67,12 +67,11 @@ def locked(
 
     ``on_busy`` says what a task does if the lock is taken:
 
-    - ``retry`` (the default): Celery runs the task again after its ``default_retry_delay``, until the lock is free.
-    - ``skip``: the task ends with the result None.
-    - ``wait``: the task blocks its worker until the lock is free.
+    - ``retry``: it runs again after its ``default_retry_delay``.
+    - ``skip``: it returns None.
+    - ``wait``: it blocks its worker.
 
-    ``timeout_s`` is how many seconds a task waits for the lock. With ``retry`` and ``skip``, the default is 0. With
-    ``wait``, the default is no limit, and a timeout raises `AcquireTimeout`.
+    A task waits ``timeout_s`` for the lock: by default 0, or no limit with ``wait``, which raises `AcquireTimeout`.
 
     These retries never count towards ``max_retries``.
 

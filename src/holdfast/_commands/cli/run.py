@@ -57,7 +57,7 @@ class HoldersType(ParamType[int]):
 
 
 class RunVerb(Verb):
-    """A verb whose error has a hint for those who give flock's ``-c``."""
+    """A verb whose error has a hint for users of flock."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
