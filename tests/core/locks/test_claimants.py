@@ -47,6 +47,7 @@ def test_a_set_of_locks_waits_and_is_seen_and_extended(
         released_at = time.monotonic()
         lease.release()
         leases = waiting.result()
+    eventually(lambda: lock.holders()[0].waited_s > 1)
     leases.extend(100)
     (holder,) = lock.holders()
     assert (holder.owner, holder.token, holder.payload) == ("second", leases.get("b").token, b"both")

@@ -16,6 +16,7 @@ from ..claim_state import ClaimState
 from ..engine_client import REQUESTS_AT_ONCE
 from ..session import Session, lost_message
 from . import lease as leases
+from .claimants import REPORT_AFTER_S
 from .lease import LeaseBase
 from .options import LockSpec, deadline, mutex, timeout_until
 
@@ -133,6 +134,8 @@ def _limit(session: Session, claim_state: ClaimState, spec: LockSpec) -> None:
         claim_state.max_hold_s, claim_state.hold_until = spec.max_hold_s, session.runtime.now() + spec.max_hold_s
         session.renewer.reschedule(claim_state)
     if not spec.renew:
-        claim_state.renews, claim_state.due = False, NEVER_S
+        claim_state.renews = False
+        if claim_state.due > session.runtime.now() + REPORT_AFTER_S:  # the report of a wait stays due
+            claim_state.due = NEVER_S
     if helper is not None:
         (helper.update if spec.renew else helper.drop)(claim_state)
