@@ -228,8 +228,8 @@ def queued_once(client: Client, name: str, *, keep_s: float = 3600.0, base: Any 
 def _unmark(sender: Any, request: Any = None, **_: object) -> None:
     """Let a task be queued again. The call after the run makes up for one before it that failed."""
     if client := getattr(sender, "_holdfast", None):
-        request = request or sender.request
-        if mark := (request.headers or {}).get(_HEADER):
+        headers: Any = (request or sender.request).headers
+        if headers and (mark := headers.get(_HEADER)):
             drive(remove_mark(client.session, *mark))
 
 
