@@ -139,7 +139,7 @@ def _memcached(servers: Sequence[Any], stack: contextlib.ExitStack, *, is_routed
         router = Router(HashRing(list(clients)), retry_on=(OSError, MemcacheUnexpectedCloseError))
         return lambda key: router.call(key, lambda node: node if clients[node].set(key, b"", noreply=False) else "")
     hashed = HashClient([server.address for server in servers], use_pooling=True, **options)
-    stack.callback(hashed.close)
+    stack.callback(lambda: [client.close() for client in hashed.clients.values()])  # its own close() can raise
     return lambda key: str(hashed.hasher.get_node(key)) if hashed.set(key, b"", noreply=False) else ""
 
 
