@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
 from typing import Any
 
 import pytest
@@ -19,7 +18,7 @@ from holdfast.lab.servers import eventually
 from holdfast.model import Change, Fence, Turnstile
 from holdfast.testing.contract.seats import Seat
 from tests.support.engines import ASKING, DOCUMENT_STORES, EXCLUSIVE, SHARED
-from tests.support.seeds import scaled
+from tests.support.seeds import EXAMPLES, scaled
 
 from .conftest import STORES
 
@@ -139,7 +138,7 @@ class Beside(RuleBasedStateMachine):
 
 
 SETTINGS = settings(
-    max_examples=scaled(int(os.environ.get("HOLDFAST_EXAMPLES", "20"))),
+    max_examples=scaled(EXAMPLES),
     stateful_step_count=40,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much, HealthCheck.data_too_large],

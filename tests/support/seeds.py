@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 
 from hypothesis import settings
+
+EXAMPLES = int(os.environ.get("HOLDFAST_EXAMPLES", "20"))
+"""The measure of the costliest random tests. `make test-newest` raises it to 100."""
 
 
 def scaled(count: int) -> int:

@@ -15,7 +15,7 @@ from holdfast.engines.quorum.cell_copies import QuorumCell, Stamp
 from holdfast.engines.quorum.rounds import Operation
 from holdfast.lab.checkers import linearizable
 from tests.support.quorum_cells_model import Model
-from tests.support.seeds import scaled
+from tests.support.seeds import EXAMPLES, scaled
 
 
 def violated(seeds: Sequence[int], size: int, holders: int = 3, readers: int = 2) -> int | None:
@@ -36,7 +36,7 @@ def test_all_reads_openings_and_puts_are_linearizable(size: int) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("size", [3, 4, 5])
-@pytest.mark.parametrize("first", range(0, 10_000, 2000))
+@pytest.mark.parametrize("first", range(0, 100 * EXAMPLES, 2000))
 def test_they_are_in_many_more_histories(size: int, first: int) -> None:
     assert violated(range(first, first + 2000), size) is None
 
