@@ -49,7 +49,7 @@ def test_what_a_call_gave_stands_though_nobody_keeps_its_result(api: Api, call: 
     address, take = CALLS[call]
 
     async def scenario(hf: Any) -> None:
-        await go(take(hf))
+        await (attach(hf) if take is attach else go(take(hf)))
         for _ in range(4):
             gc.collect()
             await go(hf.clock.advance(10))

@@ -14,7 +14,8 @@ pytestmark = [pytest.mark.live, pytest.mark.skipif(not hasattr(os, "fork"), reas
 PRELUDE = """
 import asyncio, ctypes, gc, os, sys, threading, time, traceback
 import holdfast
-from holdfast import aio, forks
+from holdfast import aio
+from holdfast._util import forks
 
 url = sys.argv[1]
 # A thread that asks for the GIL at the moment of the fork would block the child for ever.

@@ -26,7 +26,7 @@ NAME = "upgraded"
 
 PROGRAM = """
 import json, sys, holdfast
-from holdfast import StoreAdmin
+from holdfast.store.admin import StoreAdmin
 
 nodes, engine = json.loads(sys.argv[1]), sys.argv[2]
 if engine:
