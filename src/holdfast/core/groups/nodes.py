@@ -65,14 +65,18 @@ class GroupNodes:
         return None, min([self._shortest_s / LOOKS_PER_LEASE, *(claim.remaining_s for claim in members)])
 
     def _update(self, members: list[ClaimView], now: float) -> None:
-        grace_s = self._longest_s + self._session.patience_s if self._grace_s is None else self._grace_s
-        was_blind = self.age_s > self._shortest_s / 2
+        least_s = self._session.engine.capabilities.min_ttl_s
+        lengths = {one.id: max(one.remaining_s, self._lengths.get(one.id, least_s)) for one in members}
+        longest_s = max([self._longest_s, *lengths.values()])
+        grace_s = longest_s + self._session.patience_s if self._grace_s is None else self._grace_s
+        # The gap also counts for a shorter lease that began during it.
+        was_blind = self.age_s > self._shortest_s / 2 or any(
+            min(one.age_s, self.age_s) > lengths[one.id] / 2 for one in members if one.id not in self._lengths
+        )
         if was_blind:
             self._doubt_until = now + grace_s
-        is_forgotten = all(claim.id not in self._lengths for claim in members)
-        self._looked_at = now
-        least_s = self._session.engine.capabilities.min_ttl_s
-        self._lengths = {one.id: max(one.remaining_s, self._lengths.get(one.id, least_s)) for one in members}
+        is_forgotten = lengths.keys().isdisjoint(self._lengths)
+        self._looked_at, self._lengths = now, lengths
         if members:
             self._shortest_s, self._longest_s = min(self._lengths.values()), max(self._lengths.values())
 
