@@ -177,7 +177,7 @@ BUGS = {
         "health", "suspicions: dead", Roster, "update", "known.heartbeats.suspect_in_s <= 0", "False"
     ),
     "a ring believes an engine that has lost its data": Bug(
-        "ring", "steadiness: dropped", GroupNodes, "_update", "if is_forgotten else", "if False else",
+        "ring", "steadiness: dropped", GroupNodes, "_update", "if is_forgotten or", "if",
         range(28, 1500, 4)
     ),
     "a ring overlooks an outage that ended only some leases": Bug(

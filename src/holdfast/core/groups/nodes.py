@@ -47,6 +47,7 @@ class GroupNodes:
         self._shortest_s, self._longest_s = NEVER_S, 0.0
         self._looked_at = session.runtime.now()
         self._doubt_until = -NEVER_S
+        self._unproven: dict[str, float] = {}
         self._most = 0
 
     @property
@@ -69,10 +70,11 @@ class GroupNodes:
         lengths = {one.id: max(one.remaining_s, self._lengths.get(one.id, least_s)) for one in members}
         longest_s = max([self._longest_s, *lengths.values()])
         grace_s = longest_s + self._session.patience_s if self._grace_s is None else self._grace_s
-        # The gap also counts for a shorter lease that began during it.
-        was_blind = self.age_s > self._shortest_s / 2 or any(
-            min(one.age_s, self.age_s) > lengths[one.id] / 2 for one in members if one.id not in self._lengths
-        )
+        was_blind = self.age_s > self._shortest_s / 2
+        # A shorter lease may have begun and been lost within the gap. That shows once it should have been renewed.
+        unproven = {id: until for id, until in self._unproven.items() if now < until}
+        new = {id: length_s for id, length_s in lengths.items() if id not in self._lengths}
+        self._unproven = unproven | {id: now + 2 * one_s for id, one_s in new.items() if self.age_s > one_s / 2}
         if was_blind:
             self._doubt_until = now + grace_s
         is_forgotten = lengths.keys().isdisjoint(self._lengths)
@@ -94,7 +96,7 @@ class GroupNodes:
         for name, known in self._known.items():
             until = known.kept_until
             if until is None or was_blind:
-                until = now + grace_s if is_forgotten else self._doubt_until
+                until = now + grace_s if is_forgotten or known.id in unproven else self._doubt_until
             if now < until and name not in listed and name not in drained and known.id not in self._draining:
                 kept.append((until, name))
         self._most = max(self._most, len(listed))  # a bound, since outages may follow each other for ever
