@@ -21,7 +21,7 @@ GAUGE = "holdfast_oldest_lease_timestamp_seconds"
 def test_the_metrics_follow_the_oldest_lease_that_is_still_held(monkeypatch: pytest.MonkeyPatch) -> None:
     observed, now = Observed(), 100.0
     for module in (series, telemetry):
-        monkeypatch.setattr(module, "time", SimpleNamespace(time=lambda: now, time_ns=lambda: int(now * 1e9)))
+        monkeypatch.setattr(module, "clock", SimpleNamespace(wall=lambda: now))
     with sync.Client(MemoryEngine(), hooks=observed.hooks) as hf:
         leases = []
         for name in "abc":

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections import OrderedDict
 from collections.abc import Callable
 
+from .._util import clock
 from .event import ENDS, Event
 
 BUCKETS_S = (
@@ -61,7 +61,7 @@ class HeldSince:
 
     def note(self, event: Event) -> None:
         if event.kind == "held":
-            self.starts[event.life] = time.time()
+            self.starts[event.life] = clock.wall()
         elif event.kind in ENDS:
             self.starts.pop(event.life, None)
 

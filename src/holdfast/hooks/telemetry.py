@@ -16,7 +16,7 @@ from opentelemetry.metrics import CallbackOptions, MeterProvider, Observation, g
 from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tracer
 
 from .. import __version__
-from .._util import forks
+from .._util import clock, forks
 from .event import ENDS, KINDS, Event
 from .route_event import AVOIDS, RouteEvent
 from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
@@ -123,7 +123,7 @@ class OpenTelemetry:
         for series in list(self._series.values()):
             with self._lock:
                 since = series.since.oldest
-            yield Observation(since and max(0.0, time.time() - since), series.attributes)
+            yield Observation(since and max(0.0, clock.wall() - since), series.attributes)
 
     def _trace(self, event: Event) -> None:
         kind = event.kind
