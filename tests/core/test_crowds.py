@@ -30,7 +30,7 @@ from holdfast.engines import engine_for
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
-from holdfast.engines.sqlite import links as sqlite_links
+from holdfast.engines.sqlite import async_links as sqlite_links
 from holdfast.engines.sqlite.process import in_transaction
 from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually

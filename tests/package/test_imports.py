@@ -129,7 +129,19 @@ def test_a_blocking_client_loads_no_asyncio() -> None:
     code = "import sys, holdfast; holdfast.connect('memory://').lock('x').acquire(); print('\\n'.join(sys.modules))"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     assert "holdfast.sync" in loaded
-    assert not {"redis", "kazoo", "sqlite3", "click"} & set(loaded)
+    assert not {"asyncio", "ssl", "redis", "kazoo", "sqlite3", "click"} & set(loaded)
+
+
+def test_the_verb_run_loads_little(tmp_path: Path) -> None:
+    code = "import atexit, gc, sys; atexit.register(lambda: print(gc.isenabled(), *sys.modules)); "
+    code += "from holdfast._commands.cli import main; main()"
+    verb = ["run", "x", "--engine", f"sqlite:///{tmp_path}/x.db", "--", sys.executable, "-c", ""]
+    ran = subprocess.run([sys.executable, "-c", code, *verb], capture_output=True, text=True, check=True)
+    collects, *loaded = ran.stdout.split()
+    assert collects == "True"
+    unused = ("aio", "store", "lab", "placement", "routing", "testing", "_commands.jobs", "_commands.status")
+    assert not {"asyncio", "ssl", "rich.console", *(f"holdfast.{name}" for name in unused)} & set(loaded)
+    assert sum(name.startswith("holdfast") for name in loaded) <= 180
 
 
 def test_no_verb_needs_the_client_library_of_an_engine() -> None:

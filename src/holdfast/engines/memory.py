@@ -5,7 +5,6 @@ It is for tests, for the simulator, and for programs that do not coordinate with
 
 from __future__ import annotations
 
-import asyncio
 import os
 import threading
 from collections.abc import Callable, Iterable, Sequence
@@ -143,10 +142,14 @@ class MemoryLink:
             space.clear()
 
 
+async def _let_others_run() -> None:
+    import asyncio  # a blocking client loads no asyncio
+
+    await asyncio.sleep(0)
+
+
 class AsyncMemoryLink:
     """An asyncio client's connection to the in-memory engine, whose locks exist only within this process."""
-
-    # Each call yields to the event loop before it runs, so that other tasks get a turn.
 
     lifeline = None
 
@@ -155,11 +158,11 @@ class AsyncMemoryLink:
         self.inbox = self._link.inbox
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
-        await asyncio.sleep(0)
+        await _let_others_run()
         return self._link.call(request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        await asyncio.sleep(0)
+        await _let_others_run()
         return self._link.call_many(requests, timeout_s)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:

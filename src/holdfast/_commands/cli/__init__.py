@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -13,6 +14,7 @@ from collections.abc import Callable
 def main() -> None:
     """Run the command ``holdfast``. ``python -m holdfast`` does so, too."""
     _prepare_signals()
+    gc.disable()  # until the verb is loaded, since imports leave hardly any garbage
     try:
         _load()()
     except (KeyboardInterrupt, SystemExit) as end:

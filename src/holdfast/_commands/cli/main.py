@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import importlib
 import logging
 import os
@@ -103,7 +104,10 @@ class LazyCommands(VerbGroup):
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(package_name="holdfast")
-def holdfast() -> None: ...
+def holdfast() -> None:
+    if not gc.isenabled():  # `main` has paused it
+        gc.freeze()  # no collection looks at the modules again, not even that at exit
+        gc.enable()
 
 
 def run() -> None:

@@ -10,7 +10,7 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.urls import warn_if_relative
 from ..._util.clock import wall
@@ -18,10 +18,13 @@ from ...contract import Capabilities, Request
 from ...errors import Misuse
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from . import cells, clock
-from .links import AsyncSqliteLink, LongOperation, SqliteLink
+from .links import LongOperation, SqliteLink
 from .process import SqliteProcess, in_transaction
 from .system import OperatingSystem
 from .turnstile import TurnstileTransaction
+
+if TYPE_CHECKING:
+    from .async_links import AsyncSqliteLink
 
 T = TypeVar("T")
 
@@ -154,6 +157,8 @@ class SqliteEngine:
         return SqliteLink(self.process())
 
     def async_link(self) -> AsyncSqliteLink:
+        from .async_links import AsyncSqliteLink  # a blocking client loads no asyncio
+
         return AsyncSqliteLink(self.process())
 
     def process(self) -> SqliteProcess:

@@ -1,27 +1,18 @@
-"""The links to a SQLite file, for threads and for asyncio."""
+"""The link to a SQLite file for threads."""
 
 from __future__ import annotations
 
-import asyncio
 import functools
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable
+from typing import Generic, TypeVar
 
-from ...contract import LISTEN_S, Deliver, Request
-from ...errors import HoldfastError
+from ...contract import LISTEN_S, Deliver
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
-from .database import FileBusy
 from .process import SqliteProcess
 from .turnstile import TurnstileTransaction
 
 T = TypeVar("T")
-
-THREADS = 4
-
-CALLS_IN_A_ROW = 32
-"""After this many calls on the event loop, further ones wait for its next iteration, so that the renewer can run."""
 
 
 class LongOperation(Generic[T]):
@@ -73,85 +64,3 @@ class SqliteLink:
 
     def abandon(self) -> None:
         """Do nothing, because the engine's own fork handlers close its files and sockets."""
-
-
-class AsyncSqliteLink:
-    """The link for the tasks of an event loop.
-
-    Transactions that take microseconds run on the event loop. Longer transactions, and those that have to wait, run in
-    a thread.
-    """
-
-    def __init__(self, process: SqliteProcess) -> None:
-        self._process = process
-        self.inbox = process.inbox
-        self._threads = ThreadPoolExecutor(THREADS, "holdfast-sqlite")
-        # Batches have threads of their own, so that a renewal does not queue behind the calls that found the file busy.
-        self._batch_threads = ThreadPoolExecutor(THREADS, "holdfast-batches")
-        self._calls_left = CALLS_IN_A_ROW
-
-    @property
-    def lifeline(self) -> int | None:
-        return self._process.lifeline
-
-    async def call(self, request: Request[T], timeout_s: float) -> T:
-        try:
-            return await self._on_loop(request)
-        except FileBusy:
-            pass
-        return await self._in_thread(self._process.call, request, timeout_s)
-
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        # A thread would wait for the GIL after every statement while the loop is busy, and keep the file meanwhile.
-        replies: list[T | Exception] = []
-        for request in requests:
-            if replies and request.op == "renew":
-                await asyncio.sleep(0)
-            try:
-                replies.append(await self._on_loop(request))
-            except FileBusy:
-                rest = functools.partial(self._process.call_many, requests[len(replies) :], timeout_s)
-                return replies + await asyncio.get_running_loop().run_in_executor(self._batch_threads, rest)
-            except HoldfastError as error:
-                replies.append(error)
-        return replies
-
-    async def _on_loop(self, request: Request[T]) -> T:
-        """Run a request without a thread. Raises `FileBusy` if it would block the event loop."""
-        if not self._process.is_open or isinstance(request.body, LongOperation):
-            raise FileBusy("the request needs a thread")
-        if self._calls_left <= 0:
-            await asyncio.sleep(0)
-            self._calls_left = CALLS_IN_A_ROW
-        self._calls_left -= 1
-        return self._process.call(request, 0.0, wait=False)
-
-    async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        listener = self._process.listener
-        if listener.is_bound:
-            return False
-        signal_socket = await self._in_thread(self._process.opened, timeout_s)
-        receiver = listener.bind(signal_socket, deliver, resync)
-        if receiver is None:
-            return False
-        if not listener.run_on(asyncio.get_running_loop(), receiver):
-            listener.run_in_thread(receiver)
-        return True
-
-    async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        await self.call(self._process.watch(turnstile), timeout_s)
-
-    async def unwatch(self, turnstile: Turnstile) -> None:
-        await self.call(self._process.unwatch(turnstile), LISTEN_S)
-
-    async def close(self) -> None:
-        self._process.listener.leave(asyncio.get_running_loop())
-        await self._in_thread(self._process.close)
-        self._threads.shutdown(wait=False)
-        self._batch_threads.shutdown(wait=False)
-
-    def abandon(self) -> None:
-        """Do nothing, because the engine's own fork handlers close its files and sockets."""
-
-    async def _in_thread(self, function: Callable[..., T], *args: Any) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, function, *args)

@@ -8,7 +8,6 @@ While the client waits, a periodic tick also checks whether the processes ahead 
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import math
 import queue
@@ -17,6 +16,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from ... import model
 from ..._util.clock import monotonic
@@ -28,6 +28,9 @@ from ...model import Signal
 from .claims import ATTACHED
 from .signals import FULL, SignalPort
 from .watcher import TICK_S, ProcessWatcher
+
+if TYPE_CHECKING:
+    import asyncio
 
 log = get_logger("holdfast.sqlite")
 
