@@ -397,13 +397,16 @@ SCENARIOS = [
 
 @pytest.mark.parametrize("api", ["sync", "aio"])
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_an_interrupt_at_any_call_also_a_second_one_leaves_nothing_behind(scenario: type[Scenario], api: str) -> None:
+@pytest.mark.parametrize("then", [1, pytest.param(None, marks=pytest.mark.slow)], ids=["next call", "any later call"])
+def test_an_interrupt_at_any_call_also_a_second_one_leaves_nothing_behind(
+    scenario: type[Scenario], api: str, then: int | None
+) -> None:
     async def main() -> None:
         points = await run(api, scenario(), frozenset())
         assert points >= 2
         for first in range(points):
             passed = await run(api, scenario(), frozenset([first]))
-            for second in range(first + 1, passed):
+            for second in range(first + 1, passed)[:then]:
                 await run(api, scenario(), frozenset([first, second]))
 
     Api(api).run_main(main())

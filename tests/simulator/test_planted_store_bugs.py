@@ -169,6 +169,7 @@ def test_what_lets_an_old_record_win_is_found(
     assert not wrong(seed, protocol), "without it, the same seed is fine"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["store", "store-list", "store-cache", "store-counter", "strict-counter"])
 def test_a_store_keeps_its_promises_through_the_first_seeds(protocol: str) -> None:
     assert [seed for seed in range(1, 60) if wrong(seed, protocol)] == []

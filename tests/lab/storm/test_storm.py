@@ -56,6 +56,7 @@ def kinds_of_faults(folder: Path) -> set[str]:
     return {event.get("kind", event["what"]) for event in events if event["what"] in ("fault", "killed", "paused")}
 
 
+@pytest.mark.slow
 def test_all_workloads_keep_their_promises_on_the_embedded_engine(on: Commands) -> None:
     done = stormed(on, "--engine", "sqlite", *QUICK, "--faults", "pause,kill,step,evict")
     assert done.code == 0, done.out + done.err
