@@ -269,19 +269,24 @@ def test_a_hand_over_takes_sqlite_as_many_steps_whoever_waits(tmp_path: Path) ->
     assert [one["steps"] for one in many] == pytest.approx([one["steps"] for one in few], rel=0.2)
 
 
-def test_a_hand_over_reads_as_few_pages_of_a_postgres_whoever_waits(
-    postgres_url: str, postgres_session: PostgresServer
-) -> None:
+@pytest.fixture
+def uncounted(tmp_path: Path) -> Iterator[PostgresServer]:
+    """A server without statistics. On a shared one, the plans depend on when autovacuum last counted the rows."""
+    with PostgresServer(tmp_path, "autovacuum=off") as server:
+        yield server
+
+
+def test_a_hand_over_reads_as_few_pages_of_a_postgres_whoever_waits(uncounted: PostgresServer) -> None:
     """As the plan is made, before anybody counted the rows."""
 
     def pages(waiters: int) -> int:
-        postgres_session.empty()
-        engine = resolve(postgres_url, "", None)
+        uncounted.empty()
+        engine = resolve(uncounted.url, "", None)
         link = engine.blocking_link()
         claims = [Claim(f"c{number}", 1, 60.0) for number in range(waiters)]
         link.call_many([engine.enter(Turnstile("lock", "herd", 1), claim, False) for claim in claims], 30.0)
         link.close()
-        with psycopg.connect(postgres_url, autocommit=True) as connection:
+        with psycopg.connect(uncounted.url, autocommit=True) as connection:
             read = 0
             for _ in range(3):  # the first of a session also reads what the schema is
                 ((address, id),) = connection.execute(
