@@ -45,7 +45,7 @@ venv: $(VENV)/.ready-check ## create a virtual environment with all development 
 demo: $(VENV)/.ready-demo ## run a batch job on real files, killing one worker and pausing one (ENGINE=redis://…)
 	@$(BIN)/holdfast demo $(if $(ENGINE),--engine '$(ENGINE)')
 
-test: $(VENV)/.ready-test ## the tests to run before each commit, in five minutes on two cores (PYTEST_ARGS=tests/core)
+test: $(VENV)/.ready-test ## the tests to run before each commit, in ten minutes on two cores (PYTEST_ARGS=tests/core)
 	@sh tools/servers.sh --if-possible
 	@$(PYTEST) -m "not (slow or ci)" --hypothesis-profile quick $(PYTEST_ARGS)
 

@@ -95,7 +95,6 @@ def test_without_a_name_it_is_the_embedded_engine_in_the_users_state_folder(tmp_
     assert (tmp_path / "state/holdfast/holdfast.db").exists()
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 def test_namespaces_do_not_see_each_other(on: Commands) -> None:
     cmd = ("--", sys.executable, "-m", "holdfast", "status", "--json", "--namespace")
@@ -157,7 +156,6 @@ def test_a_password_is_not_printed_where_a_url_does_not_belong(on_sqlite: Comman
         assert (done.code, "s3cret" in done.out + done.err) == (0, False)
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 def test_a_url_can_come_from_a_file_or_a_variable(on: Commands, client: holdfast.sync.Client) -> None:
     url = on.environment.pop("HOLDFAST_URL")
@@ -203,7 +201,6 @@ def test_what_only_looks_creates_no_file_and_names_the_missing_one(
 # -- status and evict
 
 
-@pytest.mark.ci
 def test_status_is_a_table_for_people_and_json_for_programs(on: Commands, client: holdfast.sync.Client) -> None:
     assert on.status() == []
     assert on.run("status").out == "nobody holds anything\n"
@@ -223,7 +220,6 @@ def test_status_is_a_table_for_people_and_json_for_programs(on: Commands, client
         assert (semaphore["capacity"], semaphore["holders"], semaphore["claims"][0]["weight"]) == (4, 1, 3)
 
 
-@pytest.mark.ci
 def test_status_takes_the_start_of_a_name_or_of_its_address(on: Commands, client: holdfast.sync.Client) -> None:
     with client.lock("invoice:42"), client.lock("report"), client.semaphore("invoices", 2).acquire():
         assert {one["name"] for one in on.status("invoice")} == {"invoice:42", "invoices"}
@@ -260,7 +256,6 @@ def test_status_is_readable_where_the_terminal_knows_ascii_only(on_sqlite: Comma
     assert r"h\xe4\xdf" in done.out
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 def test_evict_drops_who_holds_and_admits_the_next(on: Commands, client: holdfast.sync.Client) -> None:
     lost = threading.Event()
@@ -276,7 +271,6 @@ def test_evict_drops_who_holds_and_admits_the_next(on: Commands, client: holdfas
         first.release()
 
 
-@pytest.mark.ci
 def test_evict_drops_who_shares_the_lock_and_not_who_waits_for_it(on_sqlite: Commands) -> None:
     on = on_sqlite
     holder = on.holding("x", "-n", "2", "--ttl", "7")
@@ -324,7 +318,6 @@ def test_a_pipe_gets_whole_lines_unless_columns_are_given(on_sqlite: Commands) -
         assert max(map(len, on_sqlite.run("status").out.splitlines())) <= 60
 
 
-@pytest.mark.ci
 def test_evicting_nobody_is_1_and_touches_no_other(on: Commands, client: holdfast.sync.Client) -> None:
     with client.lock("x") as lease, client.lock("xy"):
         for arguments in (("nobody",), ("x", "--kind", "semaphore"), ("x", "--token", "7"), ("",)):
