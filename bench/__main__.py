@@ -19,7 +19,7 @@ from collections import defaultdict
 from importlib import metadata
 from pathlib import Path
 
-from . import kubernetes, leases, report, shipped, targets
+from . import kubernetes, leases, new_names, report, shipped, targets
 from .common import machine
 from .peers import ENGINES, NOT_HERE, engine, java
 from .server_cost import costs
@@ -161,7 +161,10 @@ def measure(name: str, effort: Effort, say: Say, leave_out: Say) -> report.Found
         say(f"{of.title}: free locks")
         times, server = pairs(of, urls[name], free, effort)
         contended = contests(of, urls, wanted, effort, say, leave_out)
-        return report.Found(of, of.version(urls[name]), peers, times, trips, contended, server)
+        # These come last, because what they leave on the server would slow the others down.
+        say(f"{of.title}: new names")
+        named = new_names.section(of, urls[name], effort.pair_rounds)
+        return report.Found(of, of.version(urls[name]), peers, times, trips, contended, server, named)
 
 
 def head(effort: Effort, minutes: float) -> str:
@@ -177,6 +180,8 @@ Made by `make bench` in {minutes:.0f} minutes: {machine()}.
 
 - A cell is the median of all rounds, in brackets the least and the most. In each round all locks take their turns, and
   a ratio is taken within the round. The machine is small and shared: trust ratios above about 1.5.
+- *A new name*: {effort.pair_rounds} rounds, with times for one acquire and release. In brackets is the ratio to the
+  first row.
 - *A free lock*: {effort.pair_rounds} rounds of at least {effort.pairs} pairs by one process.
 - *One key*: each process takes the lock again and again, {effort.rounds} × {effort.seconds:g} s (longer on Kubernetes).
   **Hand-overs** are acquisitions by another process than the last. A lock that polls is mostly taken again by the

@@ -34,6 +34,8 @@ class Found(NamedTuple):
 
     The measure is the server's CPU time or, on Redis, also the time spent inside commands.
     """
+    new_names: Sequence[str] = ()
+    """The headings and tables of `new_names.section`."""
 
 
 class Spread(NamedTuple):
@@ -72,7 +74,7 @@ def brief(value: float) -> str:
 
 def section(found: Found) -> str:
     """Format ``found``, the lock benchmark's results for one engine, as a section of the Markdown report."""
-    parts = [f"## {found.engine.title}\n", f"{found.version}.\n", *_pairs(found)]
+    parts = [f"## {found.engine.title}\n", f"{found.version}.\n", *found.new_names, *_pairs(found)]
     for (processes, inside_s), rows in found.contests.items():
         if rows:
             parts += [f"### One key, {processes} processes, {inside_s * 1e3:.0f} ms inside\n", _contest(rows)]

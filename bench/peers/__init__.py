@@ -101,6 +101,25 @@ class Peer(NamedTuple):
             runner.run(made.__aexit__(None, None, None))
 
 
+@contextlib.contextmanager
+def _by_name(url: str) -> Iterator[Any]:
+    import holdfast
+
+    with holdfast.connect(url, patience_s=PATIENCE_S) as client:
+        yield client.lock
+
+
+@contextlib.asynccontextmanager
+async def _by_name_on_loop(url: str) -> AsyncIterator[Any]:
+    from holdfast import aio
+
+    async with aio.connect(url, patience_s=PATIENCE_S) as client:
+        yield client.lock
+
+
+HOLDFAST_BY_NAME = (Peer("holdfast", _by_name), Peer("holdfast.aio", _by_name_on_loop, "asyncio"))
+
+
 class Engine(NamedTuple):
     """An engine, such as Redis or etcd, together with the lock implementations that are benchmarked on it."""
 
@@ -136,6 +155,10 @@ class Engine(NamedTuple):
     """A multiplier for the duration of the benchmarks in which processes compete for one lock. It is above 1 on
     engines where the processes are slow to join the lock's queue.
     """
+    by_name: tuple[Peer, ...] = HOLDFAST_BY_NAME
+    """The locks that are measured with new names, the yardstick first. Each yields a function from a name to a lock."""
+    used_bytes: Callable[[str], int] | None = None
+    """Returns how much memory the server uses."""
 
     def peer(self, name: str) -> Peer:
         return next(peer for peer in self.peers if peer.name == name)

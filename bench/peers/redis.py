@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from holdfast.lab.servers.redis import RedisServer
 
 from ..server_time import CommandTimes
-from . import HOLDFAST, STICKY, CallPair, Engine, OneUseLock, Peer, java, served, tooz
+from . import HOLDFAST, HOLDFAST_BY_NAME, STICKY, CallPair, Engine, OneUseLock, Peer, java, served, tooz
 from .postgres import advisory
 
 RELEASE = "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) end return 0"
@@ -49,6 +49,18 @@ async def _redis_asyncio(url: str) -> AsyncIterator[Any]:
 
     async with redis.asyncio.Redis.from_url(url) as client:
         yield client.lock("redis.asyncio", timeout=15)
+
+
+def _redis_py_by_name(client: Any) -> Any:
+    return functools.partial(client.lock, timeout=15)
+
+
+@contextlib.asynccontextmanager
+async def _redis_asyncio_by_name(url: str) -> AsyncIterator[Any]:
+    import redis.asyncio
+
+    async with redis.asyncio.Redis.from_url(url) as client:
+        yield _redis_py_by_name(client)
 
 
 def _python_redis_lock(renewed: bool, client: Any) -> Any:
@@ -176,4 +188,10 @@ ENGINE = Engine(
     disturbs=True,
     command_times=command_times,
     compares_queues=True,
+    by_name=(
+        Peer("redis-py", _lock(_redis_py_by_name)),
+        Peer("redis.asyncio", _redis_asyncio_by_name, "asyncio"),
+        *HOLDFAST_BY_NAME,
+    ),
+    used_bytes=lambda url: int(info(url, "used_memory")),
 )
