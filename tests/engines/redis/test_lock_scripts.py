@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-pytest.importorskip("redis")
+redis = pytest.importorskip("redis")
 
 from holdfast._transport.redis.script import Script
 from holdfast.contract import TOMBSTONE_S
@@ -130,3 +130,36 @@ def test_tokens_rise_if_the_clock_is_set_back_into_the_last_use_of_an_expired_lo
     both.wait(-0.5)
     use()
     assert tokens == sorted(set(tokens))
+
+
+@pytest.mark.parametrize(
+    ("last_token", "own_last_token"),
+    [
+        ("1799999999000000 1799999999000000 ", None),
+        ("1799999999000000 1800000009000000 0", None),  # another lock has reserved tokens
+        ("1799999999000000 1799999999000000 1799999999500000", None),  # the mark has ended
+        ("1799999999000000 1799999999000000 1800000009000000", None),  # the mark is in force
+        ("1800000001000000 1800000001000000 ", None),  # a token was issued in this microsecond
+        ("1800000005000000 1800000009000000 ", None),  # the clock was set back
+        ("1799999999000000 1800000009000000 ", "1800000009000000 "),
+        ("1799999999000000 1799999999000000 ", "1799999999000000"),  # a trace of the first release
+        (None, None),
+    ],
+)
+def test_the_fast_path_for_a_new_name_stores_what_the_full_script_stores(
+    both: Both, last_token: str | None, own_last_token: str | None
+) -> None:
+    both.wait(1.0)
+    keys = ("holdfast:{:lock:x}:h", "holdfast:{:}:t", "holdfast:{:lock:x}:t")
+    outcomes = []
+    with redis.Redis.from_url(both.server.url) as client:
+        for way in ("0", "2"):  # the hint that the lock is held skips the fast path
+            client.delete(*keys)
+            for key, value in zip(keys[1:], (last_token, own_last_token), strict=True):
+                if value:
+                    client.set(key, value)
+            reply = client.eval(lock_scripts.ENTER_LOCK.source, 2, *keys[:2], "id", "100000.5", "record", way)
+            # The keys expire by the real clock, so the test only asks whether they outlive the lease.
+            lives = [client.pttl(key) > 100_000 for key in keys]
+            outcomes.append((reply, client.hgetall(keys[0]), client.mget(keys[1:]), lives))
+    assert outcomes[0] == outcomes[1]

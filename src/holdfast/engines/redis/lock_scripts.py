@@ -241,6 +241,17 @@ if fields == 4 then
     call('HSET', KEYS[1], 't', now, 'l' .. ARGV[1], now .. now .. ARGV[3])
     return '1 ' .. now .. ' 0 0'
   end
+elseif fields == 0 then
+  -- A new name gets the time as its token, unless `next_token` has more to consider: a clock that was set back, the
+  -- mark for the first release, or a key ``t``.
+  local is = redis.pcall('MGET', KEYS[2], KEYS[1]:sub(1, -2) .. 't')
+  local highest, bound, ends = string.match(is[1] or '', '^(%d+) (%d+) (%d*)$')
+  if highest and highest < now and ends < now and not is[2] then
+    call('SET', KEYS[2], now .. ' ' .. (bound > now and bound or now) .. ' ' .. ends, 'PX', '86400000')
+    call('HSET', KEYS[1], 'v', LAYOUT, 't', now, 'u', now, 'm', ARGV[2], 'l' .. ARGV[1], now .. now .. ARGV[3])
+    call('PEXPIRE', KEYS[1], string.format('%.0f', ARGV[2] + 80000))
+    return '1 ' .. now .. ' 0 0'
+  end
 elseif fields > 12 and ARGV[4] ~= '1' then
   local id = ARGV[1]
   local is = call('HMGET', KEYS[1], 'v', 'u', 't', 'm', 'f', 'd', 'z', 'e', 'c' .. id, 'x' .. id)
