@@ -135,7 +135,7 @@ class _Connection:
     async def send(self, payload: bytes, timeout_s: float) -> Any:
         return (await self.exchange(payload, 1, timeout_s))[0]
 
-    send_now = send
+    send_soon = send
 
     async def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
         try:

@@ -19,6 +19,12 @@ from .target import RedisTarget
 
 log = get_logger("holdfast.redis")
 
+BUSY_FROM = 4
+"""With more unanswered requests than this, `SharedRedisConnection.send_soon` lets requests share a write."""
+
+SHARED_WRITE = 32
+"""How many requests share a write at most, so that the server works while the loop prepares the next ones."""
+
 
 def outcome_unknown(where: str, why: object) -> OutcomeUnknown:
     return OutcomeUnknown(f"Redis at {where} may or may not have executed the request: {why}")
@@ -129,6 +135,7 @@ class SharedRedisConnection(asyncio.Protocol):
         self._replies = ReplyParser()
         # For each unanswered request: its future, when it was sent, and when it times out.
         self._waiting: deque[tuple[asyncio.Future[Any], float, float]] = deque()
+        self._unwritten: list[bytes] = []
         # All requests share one timer, because requests rarely time out.
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER_S
@@ -186,20 +193,38 @@ class SharedRedisConnection(asyncio.Protocol):
             future = self._loop.create_future()
             future.set_result(self._not_sent())
             return future
-        return self.send_now(payload, timeout_s)
-
-    def send_now(self, payload: bytes, timeout_s: float) -> asyncio.Future[Any]:
-        """Send one request on a connection that is known to be open. Return a future for the reply."""
         future = self._expect_reply(timeout_s)
-        self.transport.write(payload)
+        self._write(payload)
         return future
+
+    def send_soon(self, payload: bytes, timeout_s: float) -> asyncio.Future[Any]:
+        """Like `send`, on a connection that is known to be open. If it is busy, write in the loop's next turn."""
+        future = self._expect_reply(timeout_s)
+        if len(self._waiting) <= BUSY_FROM or len(self._unwritten) + 1 == SHARED_WRITE:
+            self._write(payload)
+        else:
+            if not self._unwritten:
+                self._loop.call_soon(self._flush)
+            self._unwritten.append(payload)
+        return future
+
+    def _write(self, payload: bytes) -> None:
+        """Write ``payload`` behind the unwritten requests, because replies are matched by their order."""
+        if self._unwritten:
+            payload = b"".join((*self._unwritten, payload))
+            self._unwritten.clear()
+        self.transport.write(payload)
+
+    def _flush(self) -> None:
+        if self._unwritten and not self.closed:
+            self._write(b"")
 
     async def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
         """Send several requests at once. Return a reply or an exception for each of them."""
         if self.closed:
             return [self._not_sent()] * count
         futures = [self._expect_reply(timeout_s) for _ in range(count)]
-        self.transport.write(payload)
+        self._write(payload)
         return [await future for future in futures]
 
     def _not_sent(self) -> Unavailable:
@@ -243,6 +268,7 @@ class SharedRedisConnection(asyncio.Protocol):
         self.transport.abort()
 
     def close(self) -> None:
+        self._flush()
         self.transport.close()
 
     def abandon(self) -> None:

@@ -29,7 +29,7 @@ class Connection(Protocol):
 
     def send(self, payload: bytes, timeout_s: float) -> Awaitable[Any]: ...
 
-    def send_now(self, payload: bytes, timeout_s: float) -> Awaitable[Any]: ...
+    def send_soon(self, payload: bytes, timeout_s: float) -> Awaitable[Any]: ...
 
     def exchange(self, payload: bytes, count: int, timeout_s: float) -> Awaitable[list[Any]]: ...
 
@@ -55,7 +55,7 @@ class AsyncRedisCalls(RedisLinkBase, Generic[C]):
         connection = self._connection
         if connection is None or connection.closed:
             connection = await self._connect(timeout_s)
-        reply = await connection.send_now(body if type(body) is bytes else body.ready or body.by_sha(), timeout_s)
+        reply = await connection.send_soon(body if type(body) is bytes else body.ready or body.by_sha(), timeout_s)
         if isinstance(reply, (bytes, int)) and reply != getattr(body, "refusal", None):
             return request.parse(reply)
         return self._result(request, await self._ask_again(connection, body, reply, timeout_s))
