@@ -6,7 +6,7 @@ import gc
 
 import pytest
 
-from bench import shipped, targets
+from bench import new_names, shipped, targets
 from bench.peers import ENGINES, Engine, engine
 from bench.report import Found, section
 from bench.workloads import Effort, available, contests, pairs, round_trips
@@ -63,6 +63,16 @@ def test_what_is_measured_makes_a_page() -> None:
     free_locks, contest = shipped.tables(page)
     assert list(free_locks["rows"]) == list(free)
     assert {"hand-overs/s", "max ms"} <= set(contest["columns"])  # which `holdfast choose` shows
+
+
+@pytest.mark.slow
+def test_new_names_are_measured_alone_and_in_many_tasks() -> None:
+    of = engine("redis")
+    with of.serve() as url:
+        alone, together = shipped.tables("\n".join(new_names.section(of, url, rounds=1)))
+    assert list(alone["rows"]) == [peer.name for peer in of.by_name]
+    assert list(together["rows"]) == ["redis.asyncio", "holdfast.aio"]
+    assert "in commands µs" in together["columns"]
 
 
 def test_an_aim_holds_or_falls_short_or_says_that_it_was_not_measured() -> None:

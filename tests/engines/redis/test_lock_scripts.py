@@ -13,7 +13,9 @@ from typing import Any
 
 import pytest
 
-redis = pytest.importorskip("redis")
+pytest.importorskip("redis")
+
+import redis
 
 from holdfast._transport.redis.script import Script
 from holdfast.contract import TOMBSTONE_S
