@@ -177,7 +177,7 @@ def test_a_holder_that_others_look_at_all_the_time_renews(mysql_url: str) -> Non
     [
         ("/", "must end with the name of the database"),
         ("/x@y", "%40"),
-        ("/test?charset=utf8", "no option 'charset'"),
+        ("/test?colour=red", "no option 'colour'"),
         ("/test?table=a-b", "plain name"),
     ],
 )
