@@ -96,6 +96,7 @@ def test_an_evicted_member_is_said_to_have_left_and_to_have_joined_again(api: Ap
         token = member.token
         member.lose()
         seen = {event.kind: event.member.token for event in (await following(events), await following(events))}
+        await go(hf.clock.advance(0))  # the watcher may hear of the new claim before the member does
         assert seen == {"LEFT": token, "JOINED": member.token}
         assert member.token > token
 
