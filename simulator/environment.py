@@ -40,7 +40,7 @@ class Environment:
         checked against fencing tokens.
         """
         self.agreement = Verdict("agreement")
-        self.disturbed_until = -NEVER_S
+        self.disturbed_until = -1e9  # long ago, and finite, since histories are JSON
         """The time at which the last of the faults and slow messages so far is over."""
         self.hosts: list[Any] = []
         """The machines that run the workload."""
