@@ -7,6 +7,7 @@ earlier ones meanwhile, so that it cannot starve.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack
 from typing import Any, Generic, TypeVar
 
 from ...contract import Capabilities
@@ -100,12 +101,13 @@ class Gathering(Generic[L]):
         del self._claim_states[count:], self.leases[count:]
 
     def give_up(self) -> None:
-        """Release in the background whatever is left."""
-        for claim_state in self._claim_states:
-            if claim_state.admitted:
-                self._session.renewer.release_unused(claim_state)
-            elif not claim_state.ended:
-                self._session.undo_later(claim_state)
+        """Release in the background whatever is left, even if an interrupt strikes in the hook of one lock."""
+        with ExitStack() as each:
+            for claim_state in reversed(self._claim_states):
+                if claim_state.admitted:
+                    each.callback(self._session.renewer.release_unused, claim_state)
+                elif not claim_state.ended:
+                    each.callback(self._session.undo_later, claim_state)
 
     async def release(self) -> None:
         """Release all locks with one round trip. Raises `LeaseLost` afterwards if one of them was lost."""
