@@ -93,9 +93,9 @@ class EngineClient:
             # If the connection is dead, half of the time is left for a retry on a new one.
             return await attempt(max(min(self.patience_s, give_up_at - started) / 2, LEAST_TRY_S))
         except (OutcomeUnknown, Unavailable) as error:
-            return await self.try_again(operation, attempt, started, give_up_at, tracker, error)
+            return await self._try_again(operation, attempt, started, give_up_at, tracker, error)
 
-    async def try_again(
+    async def _try_again(
         self,
         operation: str,
         attempt: Callable[[float], Awaitable[T]],

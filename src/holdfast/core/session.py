@@ -64,9 +64,7 @@ class Session(EngineClient):
     ) -> ClaimState:
         """Return the state of a new claim. Nothing is sent yet."""
         runtime = self.runtime
-        inbox = runtime.inbox
-        id = f"{inbox}.{next(self.numbers):x}"  # `new_id`, inlined
-        claim = Claim(id, weight, ttl_s, inbox, self.owner, payload)
+        claim = Claim(self.new_id(), weight, ttl_s, runtime.inbox, self.owner, payload)
         claim_state = ClaimState(turnstile, claim, mailbox or runtime.mailbox(), renews=renews, max_hold_s=max_hold_s)
         if self.hooks:
             claim_state.life = self.new_life()
@@ -107,14 +105,7 @@ class Session(EngineClient):
         try:
             request = self.engine.enter(claim_state.turnstile, claim, nowait)
             request.give_up_at = give_up_at
-            # This is `retry`, inlined to make a successful first attempt faster.
-            started = runtime.now()
-            try:
-                timeout_s = min(self.patience_s, give_up_at - started) / 2
-                status = await runtime.call(request, max(LEAST_TRY_S, timeout_s))
-            except (OutcomeUnknown, Unavailable) as error:
-                attempt = partial(runtime.call, request)
-                status = await self.try_again(request.op, attempt, started, give_up_at, claim_state, error)
+            status = await self.retry(request.op, partial(runtime.call, request), give_up_at, claim_state)
             answered = True
         except HoldfastError:
             if not claim_state.unknown and claim_state.deadline == NEVER_S:
@@ -123,13 +114,6 @@ class Session(EngineClient):
             raise
         finally:
             renewer.enters.give_back(claim_state, answered)
-        if status.state is State.ADMITTED and not status.wanted and not renewer.closing:
-            # The usual case is faster without `_entered`.
-            self.claim_states[claim.id] = claim_state
-            claim_state.acknowledge(sent, status, renewer.renew_share)
-            renewer.reschedule(claim_state)
-            if claim_state.deadline - runtime.now() >= claim.ttl_s / 3:
-                return status
         return await self._entered(claim_state, sent, status, nowait, give_up_at)
 
     async def _prepare(self, give_up_at: float) -> None:
