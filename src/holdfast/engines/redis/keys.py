@@ -32,7 +32,7 @@ class RedisTurnstileKeys(NamedTuple):
 class RedisLockKeys:
     """The encoded keys of an exclusive lock, and how this client last entered it."""
 
-    __slots__ = ("alone", "alone_until", "arguments", "both", "last", "lock", "queues")
+    __slots__ = ("alone", "alone_until", "both", "lock", "queues")
 
     def __init__(self, lock: bytes, last_token: bytes) -> None:
         self.lock = lock
@@ -44,10 +44,6 @@ class RedisLockKeys:
         self.queues = False
         # When the lease of `alone` ends. Until then, a plain command may release it instead of a script.
         self.alone_until = 0.0
-        # The parameters of the last claim.
-        self.last: tuple[object, ...] = ()
-        # `last`, encoded for reuse.
-        self.arguments = b""
 
 
 class RedisKeys:

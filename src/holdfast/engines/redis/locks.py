@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 
 from ..._transport.redis.protocol import CHANNELS, FieldRemoval, ScriptCall, bulk
 from ..._transport.redis.script import Script
@@ -49,7 +49,8 @@ class EnterCall(LockCall):
         self.script = lock_scripts.ENTER_LOCK
         self.count = 7
         id = claim.id.encode()
-        self.rest = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, keys.arguments)
+        arguments = requests.pack_arguments("1" if nowait else "2" if keys.queues else "0", *claim[2:])
+        self.rest = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, arguments)
         self.ready = b"*9\r\n%b%b" % (self.script.by_sha, self.rest)
 
     def older(self) -> ScriptCall:
@@ -106,13 +107,11 @@ class LockRequests:
         self.now = now
         self._keys = keys
         self.choice = choice
+        self.pack_arguments = lru_cache(maxsize=1 << 10)(_pack_arguments)
         self.enter_older, self._leave_older, self._look_older = enter, leave, look
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         keys = self._keys.of_lock(turnstile.address)
-        about = ("1" if nowait else "2" if keys.queues else "0", *claim[2:])
-        if about != keys.last:
-            keys.arguments, keys.last = _pack_arguments(*about), about
         call = EnterCall(self, keys, turnstile, claim, nowait)
         return Request("enter", self.choice.first_enter(call), call.parse)
 
