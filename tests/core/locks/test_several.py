@@ -135,3 +135,15 @@ def test_bad_arguments_are_refused_at_once(sqlite_url: str) -> None:
         with pytest.raises(Misuse, match="ttl_s"):
             hf.locks([], ttl_s=-1)
         assert repr(pickle.loads(pickle.dumps(hf.locks(["b", "a"])))) == "<LockSet ['a', 'b']>"
+
+
+def test_no_lock_stays_held_if_its_hook_is_interrupted_at_every_release() -> None:
+    def interrupted(event: Any) -> None:
+        if event.kind == "released":
+            raise SystemExit
+
+    with holdfast.connect("memory://interrupted-set", hooks=[interrupted]) as hf:
+        leases = hf.locks(["a", "b", "c"]).acquire()
+        with pytest.raises(SystemExit):
+            leases.release()
+        assert [leases[name].state for name in "abc"] == ["RELEASED"] * 3
