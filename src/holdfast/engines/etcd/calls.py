@@ -14,6 +14,7 @@ from ..._transport.connection_pool import ConnectionPool, NoFreeConnection
 from ..._util.clock import monotonic
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
+from ..common.connector import Connector
 from .connection import EtcdConnection, SharedEtcdConnection, connect
 from .members import ClusterMembers, MemberAttempts
 from .requests import EtcdRequest
@@ -112,7 +113,7 @@ class AsyncEtcdCalls:
         self.members = members
         self.closed = False
         self._connection: SharedEtcdConnection | None = None
-        self._connecting: asyncio.Task[SharedEtcdConnection] | None = None
+        self._connector = Connector[SharedEtcdConnection]("etcd")
         self._handshake = asyncio.Lock()
 
     async def exchange(self, requests: Sequence[EtcdRequest], until: float) -> list[Any]:
@@ -143,32 +144,20 @@ class AsyncEtcdCalls:
             return connection
         if self.closed:
             raise Misuse("this client is closed")
-        timeout_s = attempts.share_s(_now())
-        if self._connecting is None:
-            self._connecting = asyncio.create_task(self._open(timeout_s), name="holdfast-etcd-connect")
-            # Read the task's exception, because asyncio logs exceptions that nobody reads.
-            self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await asyncio.shield(self._connecting)
-        except TimeoutError:
-            name = self.members.names[self.members.current]
-            raise Unavailable(f"no connection to etcd at {name} within {timeout_s:.1f} s") from None
+        where = self.members.names[self.members.current]
+        return await self._connector.connect(self._open, where, attempts.share_s(_now()))
 
     async def _open(self, timeout_s: float) -> SharedEtcdConnection:
+        connection = await connect(self.members, timeout_s)
         try:
-            connection = await connect(self.members, timeout_s)
-            try:
-                await self._shake_hands(connection, timeout_s)
-            except BaseException:
-                connection.close()
-                raise
-            if self._connection is not None:
-                self._connection.close()
-            self._connection = connection
-            return connection
-        finally:
-            self._connecting = None
+            await self._shake_hands(connection, timeout_s)
+        except BaseException:
+            connection.close()
+            raise
+        if self._connection is not None:
+            self._connection.close()
+        self._connection = connection
+        return connection
 
     @hide_variables
     async def _shake_hands(self, connection: SharedEtcdConnection, timeout_s: float) -> None:
@@ -188,14 +177,12 @@ class AsyncEtcdCalls:
 
     async def close(self) -> None:
         self.closed = True
-        if self._connecting is not None:
-            self._connecting.cancel()
+        self._connector.cancel()
         if self._connection is not None:
             self._connection.close()
             await self._connection.lost
 
     def abandon(self) -> None:
-        """Drop the connection that a forked child process inherited. The parent process can still use it."""
         if self._connection is not None:
             self._connection.abandon()
 

@@ -12,6 +12,7 @@ from ..._transport.operations import run_async
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
+from ..common.connector import Connector
 from .cleanup import TIMEOUT_S, RowCleanup
 from .connection import Call, abandon
 from .links import connect_for_calls
@@ -42,7 +43,7 @@ class AsyncPostgresLink:
         self._replies = PostgresReplies()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._connection: SharedPostgresConnection | None = None
-        self._connecting: asyncio.Task[SharedPostgresConnection] | None = None
+        self._connector = Connector[SharedPostgresConnection]("PostgreSQL")
         self._signals = SignalSource(self._target, self._system, self.inbox, self._probe)
         self._cleanup = RowCleanup(self._system)
         self._cleaning: asyncio.Task[None] | None = None
@@ -100,29 +101,18 @@ class AsyncPostgresLink:
         if self._closed:
             raise Misuse("this client is closed")
         self._loop = asyncio.get_running_loop()
-        if self._connecting is None:
-            self._connecting = asyncio.create_task(self._connect(timeout_s), name="holdfast-postgres-connect")
-            # If all callers are cancelled, asyncio would log the exception that nobody has read.
-            self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await asyncio.shield(self._connecting)
-        except TimeoutError:
-            raise Unavailable(f"no connection to PostgreSQL at {self._target.where} in {timeout_s:.1f} s") from None
+        return await self._connector.connect(self._connect, self._target.where, timeout_s)
 
     async def _connect(self, timeout_s: float) -> SharedPostgresConnection:
-        try:
-            until = self._system.monotonic() + timeout_s
-            made = None
-            if self._target.is_asynchronous:
-                assert self._target.make is not None
-                made = await self._target.make()
-            # If this task is cancelled, the thread goes on, and ends by its own timeout.
-            connection = await asyncio.to_thread(connect_for_calls, self._target, self._system, until, made)
-            self._connection = SharedPostgresConnection(connection)
-            return self._connection
-        finally:
-            self._connecting = None
+        until = self._system.monotonic() + timeout_s
+        made = None
+        if self._target.is_asynchronous:
+            assert self._target.make is not None
+            made = await self._target.make()
+        # If this task is cancelled, the thread goes on, and ends by its own timeout.
+        connection = await asyncio.to_thread(connect_for_calls, self._target, self._system, until, made)
+        self._connection = SharedPostgresConnection(connection)
+        return self._connection
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._closed:
@@ -179,8 +169,7 @@ class AsyncPostgresLink:
 
     async def close(self) -> None:
         self._closed = True
-        if self._connecting is not None:
-            self._connecting.cancel()
+        self._connector.cancel()
         if self._cleaning is not None:
             self._cleaning.cancel()
         await asyncio.to_thread(self._signals.close)

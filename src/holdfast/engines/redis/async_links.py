@@ -14,6 +14,7 @@ from ..._util.clock import monotonic
 from ...contract import LISTEN_S, Deliver
 from ...errors import Misuse, Unavailable
 from ...model import Turnstile
+from ..common.connector import Connector
 from .async_calls import AsyncRedisCalls
 from .async_signals import AsyncRedisSubscriber
 
@@ -33,7 +34,7 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     def _start(self) -> None:
         self.inbox = secrets.token_hex(8)
         self._connection = None
-        self._connecting: asyncio.Task[SharedRedisConnection] | None = None
+        self._connector = Connector[SharedRedisConnection]("Redis")
         self._link_for_wait: AsyncRedisLink | None = None
         self._subscriber: AsyncRedisSubscriber | None = None
         self._subscriber_lock = asyncio.Lock()
@@ -55,26 +56,15 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     async def _connect(self, timeout_s: float) -> SharedRedisConnection:
         if self._closed:
             raise Misuse("this client is closed")
-        if self._connecting is None:
-            self._connecting = asyncio.create_task(self._replace_connection(timeout_s), name="holdfast-redis-connect")
-            # Read the task's exception, because asyncio logs exceptions that nobody reads.
-            self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await asyncio.shield(self._connecting)
-        except TimeoutError:
-            raise Unavailable(f"no connection to Redis at {self._server.where} within {timeout_s:.1f} s") from None
+        return await self._connector.connect(self._replace_connection, self._server.where, timeout_s)
 
     async def _replace_connection(self, timeout_s: float) -> SharedRedisConnection:
-        try:
-            self._connection = await self._open_connection(timeout_s)
-            if self._has_left_server:
-                self._has_left_server = False
-                if self._subscriber is not None:
-                    self._subscriber.reconnect()
-            return self._connection
-        finally:
-            self._connecting = None
+        self._connection = await self._open_connection(timeout_s)
+        if self._has_left_server:
+            self._has_left_server = False
+            if self._subscriber is not None:
+                self._subscriber.reconnect()
+        return self._connection
 
     async def _open_connection(self, timeout_s: float) -> SharedRedisConnection:
         return await open_connection(self._server, timeout_s)
@@ -124,8 +114,7 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
 
     async def close(self) -> None:
         self._closed = True
-        if self._connecting is not None:
-            self._connecting.cancel()
+        self._connector.cancel()
         if self._subscriber is not None:
             await self._subscriber.close()
             self._subscriber = None

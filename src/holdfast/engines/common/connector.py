@@ -1,0 +1,41 @@
+"""Opens the connection that all tasks of an event loop share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, TypeVar
+
+from ...errors import Misuse, Unavailable
+
+C = TypeVar("C")
+
+
+class Connector(Generic[C]):
+    """One attempt to connect at a time. It goes on if a task that waits for it is cancelled or times out."""
+
+    def __init__(self, engine: str) -> None:
+        self._engine = engine
+        self._task: asyncio.Task[C] | None = None
+
+    async def connect(self, attempt: Callable[[float], Coroutine[Any, Any, C]], where: str, timeout_s: float) -> C:
+        task = self._task
+        if task is None or task.done():
+            task = self._task = asyncio.create_task(attempt(timeout_s), name=f"holdfast-{self._engine.lower()}-connect")
+            task.add_done_callback(self._forget)
+        await asyncio.wait([task], timeout=timeout_s)
+        if task.cancelled():
+            raise Misuse("this client is closed")
+        if not task.done() or isinstance(task.exception(), TimeoutError):
+            raise Unavailable(f"no connection to {self._engine} at {where} within {timeout_s:.1f} s")
+        return task.result()
+
+    def _forget(self, task: asyncio.Task[C]) -> None:
+        if self._task is task:
+            self._task = None
+        if not task.cancelled():
+            task.exception()  # asyncio logs an exception that nobody has read
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
