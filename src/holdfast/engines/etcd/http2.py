@@ -115,7 +115,11 @@ class Http2Connection:
             self.closing = True
         call.window, call.not_done = self._first_window, False
         self.calls[call.id] = call
-        self._frame(_HEADERS, _END_HEADERS, call.id, head)
+        kind = _HEADERS
+        while len(head) > _FRAME_BYTES:
+            self._frame(kind, 0, call.id, head[:_FRAME_BYTES])
+            kind, head = _CONTINUATION, head[_FRAME_BYTES:]
+        self._frame(kind, _END_HEADERS, call.id, head)
 
     def _open_queued(self) -> None:
         while self._queued and len(self.calls) < self._max_calls:
@@ -152,7 +156,7 @@ class Http2Connection:
             self._queued = deque(queued for queued in self._queued if queued[0] is not call)
 
     def end_calls(self) -> None:
-        """End all active and queued gRPC calls after this HTTP/2 connection has been lost."""
+        """End all calls, also the queued ones, after the connection was lost."""
         calls = [*self.calls.values(), *(call for call, _ in self._queued)]
         self.calls.clear()
         self._queued.clear()
@@ -190,8 +194,9 @@ class Http2Connection:
         elif kind == _WINDOW:
             self._on_window(stream, int.from_bytes(payload, "big"))
         elif kind == _SETTINGS and not flags & _ACK:
-            self._on_settings(payload)
+            # A server may apply its settings only at the acknowledgement, so that precedes the data that they allow.
             self._frame(_SETTINGS, _ACK, 0, b"")
+            self._on_settings(payload)
         elif kind == _PING:
             if flags & _ACK:
                 self.pongs += 1
