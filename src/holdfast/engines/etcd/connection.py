@@ -21,7 +21,6 @@ KEEPALIVE = (("TCP_KEEPIDLE", 5), ("TCP_KEEPINTVL", 2), ("TCP_KEEPCNT", 3))
 
 
 def set_options(sock: socket.socket) -> None:
-    """Configure a socket to send small packets at once, and to detect a dead connection soon."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in KEEPALIVE:
@@ -30,7 +29,6 @@ def set_options(sock: socket.socket) -> None:
 
 
 def start_call(connection: Http2Connection, request: EtcdRequest, call: Http2Call, login: bytes) -> Http2Call:
-    """Start a gRPC call, and add the messages of its request to the send buffer."""
     connection.start(call, request.path, login)
     last = len(request.messages) - 1
     for position, message in enumerate(request.messages):
@@ -219,7 +217,6 @@ class SharedEtcdConnection(asyncio.Protocol):
         self._send()
 
     def fail(self, error: Exception) -> None:
-        """Close the connection after an error, and end all running calls with that error."""
         self._failure = self._failure or error
         self.transport.abort()
 
@@ -228,7 +225,6 @@ class SharedEtcdConnection(asyncio.Protocol):
             self.transport.abort()
 
     def abandon(self) -> None:
-        """Drop the connection that a forked child process inherited. The parent process can still use it."""
         if self.transport is not None and not self.transport.is_closing():
             sock = self.transport.get_extra_info("socket")
             null = os.open(os.devnull, os.O_RDWR)
@@ -242,7 +238,6 @@ _abandoned: list[SharedEtcdConnection] = []
 
 
 async def connect(members: ClusterMembers, timeout_s: float) -> SharedEtcdConnection:
-    """Open a connection to an etcd cluster, for all tasks of the running event loop."""
     member = members.current
     host, tls = members.target.hosts[member], members.target.tls
     try:

@@ -43,7 +43,6 @@ class Http2Call:
         self._missing = 0  # how many bytes of the message are missing
 
     def feed(self, piece: bytes) -> None:
-        """Take the next bytes of this gRPC call's response, and split off the messages that are now complete."""
         if len(piece) < self._missing:
             # Joining the pieces at each arrival would copy the beginning of a large message again and again.
             self._pieces.append(piece)

@@ -81,7 +81,6 @@ def _decode_size(block: bytes, at: int, prefix: int) -> tuple[int, int]:
 
 
 def _decode_text(block: bytes, at: int) -> tuple[bytes, int]:
-    """Return the string that starts at ``at``, and the index after it."""
     is_coded = block[at] & 0x80
     size, at = _decode_size(block, at, 7)
     text = block[at : at + size]

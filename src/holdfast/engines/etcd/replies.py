@@ -190,7 +190,6 @@ def watch_response(message: bytes) -> WatchResponse:
 
 
 def checked(reply: Any) -> Any:
-    """Return a reply unchanged, or raise it if it is an exception."""
     if isinstance(reply, HoldfastError):
         raise reply
     return reply

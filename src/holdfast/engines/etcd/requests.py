@@ -9,7 +9,6 @@ from .replies import LeaseResponse, fields, lease_response, txn_response
 
 
 def varint(value: int) -> bytes:
-    """Encode an integer in the variable-length format of protocol buffers."""
     if value < 128:
         return bytes((value,))
     out = bytearray()
@@ -21,14 +20,12 @@ def varint(value: int) -> bytes:
 
 
 def number(field: int, value: int) -> bytes:
-    """Encode a field of a protocol buffers message whose value is an integer."""
     if value < 128 and field < 16:
         return bytes((field << 3, value))
     return varint(field << 3) + varint(value)
 
 
 def data(field: int, value: bytes) -> bytes:
-    """Encode a field of a protocol buffers message: bytes, text or another message."""
     size = len(value)
     if size < 128 and field < 16:
         return b"%c%c%b" % (field << 3 | 2, size, value)
@@ -48,7 +45,6 @@ def after(prefix: bytes) -> bytes:
 
 
 def under(prefix: bytes) -> KeyRange:
-    """Return the range of all etcd keys that start with ``prefix``."""
     return KeyRange(prefix, after(prefix))
 
 
@@ -89,7 +85,6 @@ def changed_before(keys: KeyRange, revision: int) -> bytes:
 
 
 def on_lease(keys: KeyRange, lease: int) -> bytes:
-    """Return the condition that the keys are attached to the etcd lease."""
     return _compare(keys, _EQUAL, _LEASE, lease)
 
 
@@ -161,7 +156,6 @@ class EtcdRequest(NamedTuple):
 
 
 def first_message(parse: Callable[[bytes], Any]) -> Callable[[list[bytes]], Any]:
-    """Return a parser for a gRPC reply (a list of messages) that applies ``parse`` to the first message."""
     return lambda messages: parse(messages[0])
 
 
@@ -184,12 +178,10 @@ def txn(
 
 
 def grant(ttl_s: int) -> EtcdRequest:
-    """Return the request that creates an etcd lease of ``ttl_s`` seconds."""
     return EtcdRequest(b"/etcdserverpb.Lease/LeaseGrant", (number(1, ttl_s),), _parse_lease)
 
 
 def time_to_live(lease: int) -> EtcdRequest:
-    """Return the request that reads the remaining time of an etcd lease."""
     return EtcdRequest(b"/etcdserverpb.Lease/LeaseTimeToLive", (number(1, lease),), _parse_lease, True)
 
 

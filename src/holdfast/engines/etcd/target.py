@@ -64,8 +64,6 @@ class TlsSettings:
 
 @dataclass(frozen=True, slots=True)
 class EtcdTarget:
-    """The addresses of an etcd cluster, and the options for connecting to it."""
-
     hosts: tuple[tuple[str, int], ...]
     user: str
     password: str
@@ -93,7 +91,6 @@ class EtcdTarget:
 
 
 def address_of(host: tuple[str, int]) -> str:
-    """Return an address as text like ``host:port``. An IPv6 address gets brackets."""
     name, port = host
     return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
 

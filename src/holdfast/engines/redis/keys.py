@@ -1,10 +1,7 @@
 """The names of holdfast's Redis keys and channels, encoded as arguments for Lua scripts.
 
-A turnstile has five keys, named ``holdfast:{NAMESPACE:KIND:NAME}:`` and a letter: ``h`` (the details of all claims),
-``a`` (the holders), ``w`` (the waiters by arrival), ``e`` (the waiters by the end of their lease) and ``t`` (the last
-token). A tombstone is a further key. `scripts` explains them all.
-
-The text in braces is a hash tag, so all keys of a turnstile are on the same cluster node.
+A turnstile's keys are named ``holdfast:{NAMESPACE:KIND:NAME}:`` and a letter, which `scripts` explains. The text in
+braces is a hash tag, so they are all on the same cluster node.
 """
 
 from __future__ import annotations

@@ -29,7 +29,6 @@ class AsyncZooKeeperLink(ZooKeeperLinkBase):
         self._loop = asyncio.get_running_loop()
 
     def _on_loop(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Call a function on the event loop, from another thread."""
         with contextlib.suppress(RuntimeError):  # the event loop may be closed
             self._loop.call_soon_threadsafe(callback, *args)
 

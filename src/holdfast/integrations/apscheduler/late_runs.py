@@ -1,8 +1,4 @@
-"""Extends the misfire grace time of APScheduler jobs, so that delays caused by leader
-election do not make it skip runs.
-
-A run can be late because no scheduler was the leader, or because the leader did not know of the job yet.
-"""
+"""Extends the grace time of runs that are late because nobody led, or the leader did not know the job yet."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
 

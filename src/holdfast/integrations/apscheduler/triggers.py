@@ -1,6 +1,4 @@
-"""Compares APScheduler triggers, to tell whether a newly added job has the same schedule as the
-saved job that it replaces.
-"""
+"""Tells whether a new job has the same schedule as the stored one that it replaces."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""`Fenced`, a mixin that adds a fencing token column to SQLAlchemy mapped classes.
-
-Whenever a session writes such an object, its token is compared with the one in the database. The write is refused if a
-newer holder of the lock has already written the row.
-"""
+"""`Fenced`, and the checks of its token at each flush."""
 
 from __future__ import annotations
 
@@ -37,8 +33,7 @@ class Fenced:
         fence: Mapped[int]
 
     def __init_subclass__(cls, **options: Any) -> None:
-        # The `fence` column is added to each subclass instead of being declared on the mixin, because dataclasses and
-        # SQLModel do not accept a mixin that declares columns.
+        # Dataclasses and SQLModel accept no mixin that declares columns, so each subclass gets its own.
         if not hasattr(cls, "fence"):
             _add_column(cls)
         super().__init_subclass__(**options)
@@ -50,8 +45,7 @@ def _add_column(cls: type[Fenced]) -> None:
         column: Any = mapped_column(BigInteger, default=0, server_default="0", nullable=False, use_existing_column=True)
         cls.fence = column
         return
-    # SQLModel makes columns from the annotated fields of a class, so add an annotated field. Use `type.__setattr__`,
-    # because SQLModel's own `__setattr__` fails on a class that is still being built.
+    # SQLModel makes columns from annotated fields. Its own `__setattr__` fails on a class that is being built.
     field = sqlmodel.Field(default=0, sa_type=BigInteger, sa_column_kwargs={"server_default": "0"})
     type.__setattr__(cls, "__annotations__", {**inspect.get_annotations(cls), "fence": int})
     type.__setattr__(cls, "fence", field)
@@ -60,19 +54,14 @@ def _add_column(cls: type[Fenced]) -> None:
 @event.listens_for(Fenced, "before_update", propagate=True)
 def _check_update(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
     session = object_session(row)
-    # SQLAlchemy also calls this update hook for objects whose columns turn out to be unchanged. Those need no
-    # check of the fencing token.
+    # SQLAlchemy also calls this for objects whose columns turn out to be unchanged.
     if session is not None and session.is_modified(row, include_collections=False):
         _check_object(mapper, connection, row)
 
 
 @event.listens_for(Fenced, "before_insert", propagate=True)
 def _check_replacement(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
-    """Refuse to replace a database row that a newer lock holder has written, according to its fencing token.
-
-    This covers a flush that deletes an object and adds ``row`` with the same primary key. SQLAlchemy turns that into
-    one UPDATE, and skips the events that normally check the token.
-    """
+    """Check a flush that deletes an object and adds one with the same key, which is one UPDATE without its events."""
     session, key = object_session(row), mapper.identity_key_from_instance(row)
     old = None if session is None else session.identity_map.get(key)
     if old is None:
@@ -97,10 +86,7 @@ def _check_object(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
 
 
 def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...], token: object) -> None:
-    """Raise `StaleToken` if the database row with the primary key ``key`` has a fencing token newer than ``token``.
-
-    Otherwise store ``token`` in the row, which keeps the row locked until the transaction ends.
-    """
+    """Raise `StaleToken`, or store ``token`` in the row, which locks it until the transaction ends."""
     name = f"{mapper.class_.__name__} {key}"
     if not isinstance(token, (int, ColumnElement)):
         raise Misuse(
@@ -111,8 +97,7 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
     table = fence.table
     assert isinstance(table, Table)
     where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
-    # SQLAlchemy sends its own UPDATE for this row in addition to the one below. A column with `onupdate`, such as a
-    # change counter, would then change twice. Setting `column = column` here prevents that.
+    # SQLAlchemy sends its own UPDATE too, so a column with `onupdate` would change twice.
     unchanged = {column: column for column in table.c if column.onupdate is not None}
     if connection.execute(update(table).where(*where, fence <= token).values({**unchanged, fence: token})).rowcount:
         return
@@ -125,20 +110,13 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
 
 
 def latest(query: Select[Any]) -> Select[Any]:
-    """Return a version of ``query`` that sees the latest committed rows, as an UPDATE does.
-
-    On MySQL and MariaDB, a plain SELECT reads from an older snapshot, so FOR UPDATE is added there.
-    """
+    """Make ``query`` see the latest committed rows. On MySQL and MariaDB, a plain SELECT reads an older snapshot."""
     return query.suffix_with("FOR UPDATE", dialect="mysql").suffix_with("FOR UPDATE", dialect="mariadb")
 
 
 @event.listens_for(Session, "before_flush")
 def _include_children(session: Session, *_: object) -> None:
-    """Mark child objects as modified before a SQLAlchemy flush, so that their fencing tokens get checked.
-
-    When a parent gains or loses a child, SQLAlchemy may update the child's foreign key without firing
-    ``before_update``. That event is where tokens are checked.
-    """
+    """Mark the children whose foreign key SQLAlchemy would update without ``before_update``, so they are checked."""
     for parent in (*session.dirty, *session.deleted):
         state = cast("InstanceState[Any]", sqlalchemy.inspect(parent))
         for name in _post_update_relationships(state.mapper):
@@ -150,11 +128,6 @@ def _include_children(session: Session, *_: object) -> None:
 
 @functools.lru_cache(maxsize=1024)
 def _post_update_relationships(mapper: Mapper[Any]) -> list[str]:
-    """Return the names of a model's relationships through which SQLAlchemy could change rows without a
-    check of their fencing tokens.
-
-    These are one-to-many relationships with ``post_update=True``, whose target model uses the `Fenced` mixin.
-    """
     return [
         one.key
         for one in mapper.relationships
@@ -165,8 +138,6 @@ def _post_update_relationships(mapper: Mapper[Any]) -> list[str]:
 
 
 def _key_columns(mapper: Mapper[Any], table: Table) -> list[ColumnElement[Any]]:
-    """Return the primary key columns of ``table``, one of the tables of ``mapper``. With joined-table
-    inheritance, each table has its own.
-    """
+    """Return the primary key of ``table``. With joined-table inheritance, each table has its own."""
     properties = [mapper.get_property_by_column(column) for column in mapper.primary_key]
     return [next(column for column in one.columns if column.table is table) for one in properties]

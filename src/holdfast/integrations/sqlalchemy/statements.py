@@ -1,6 +1,4 @@
-"""Runs SQLAlchemy UPDATE and DELETE statements with a check of the fencing token that is
-stored in each affected row.
-"""
+"""UPDATE and DELETE statements that check the fence of each row."""
 
 from __future__ import annotations
 
@@ -53,10 +51,6 @@ def execute_fenced(connection: Any, statement: Update | Delete, token: int | Has
 
 
 def _fence_of(statement: Update | Delete) -> ColumnElement[int]:
-    """Return the ``fence`` column of the table that an UPDATE or DELETE statement changes.
-
-    That column holds each row's fencing token. Raises `Misuse` if the table does not have it.
-    """
     if not isinstance(statement, (Update, Delete)):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"execute_fenced() takes an UPDATE or DELETE statement, not {type(statement).__name__}")
     table: Any = statement.table
@@ -81,13 +75,12 @@ def _execute(
     if statement.whereclause is not None:
         newer = newer.where(statement.whereclause)
     if isinstance(statement, Update):
-        # Write the fencing token to the `fence` column. The caller's statement may already set that column, by name or
-        # by column object, so override both forms.
+        # The statement may already set the column, by name or by object, so both forms are overridden.
         statement = statement.values(fence=number).values({fence: number})
     done = connection.execute(statement.where(fence <= number).execution_options(**{CHECKED: True}))
     options: dict[str, Any] = {}
     if isinstance(connection, Session) and (entity := statement.entity_description.get("entity")) is not None:
-        # Name the mapped class, because a SQLAlchemy session may use a different database for each class.
+        # A session may use a different database for each class.
         options["bind_arguments"] = {"mapper": inspect(entity).mapper}
     found = connection.execute(latest(newer), **options).scalar()
     if found is not None:
