@@ -1,5 +1,5 @@
-# The redis extra has an upper bound, because holdfast takes over the sockets of redis-py's connections, which is beyond its
-# public API. For a new major version this opens a pull request that raises the bound, and CI runs all tests with it.
+# holdfast uses private names of these libraries, so their extras have upper bounds. For a version beyond a bound, this opens
+# a pull request that raises it, and CI runs all tests with it. test_private_names.py says which name has disappeared.
 version: 2
 updates:
   - package-ecosystem: pip
@@ -7,4 +7,8 @@ updates:
     schedule:
       interval: weekly
     allow:
+      - dependency-name: apscheduler
+      - dependency-name: kazoo
+      - dependency-name: pymysql
       - dependency-name: redis
+      - dependency-name: sqlalchemy

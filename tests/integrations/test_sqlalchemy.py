@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, ForeignKey, create_engine, delete, insert, select, text, update
+from sqlalchemy import ClauseElement, Engine, ForeignKey, create_engine, delete, insert, select, text, update
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import (
@@ -23,7 +24,7 @@ from sqlalchemy.orm import (
     sessionmaker,
 )
 
-from holdfast import Misuse, StaleToken
+from holdfast import Misuse, StaleToken, Unsupported
 from holdfast.integrations.sqlalchemy import Fenced, execute_fenced
 
 
@@ -119,6 +120,7 @@ UNCHECKED: dict[str, Callable[[Session], Any]] = {
     "update in a CTE": lambda session: session.execute(select(PAID.returning(Invoice.id).cte())),
     "delete in an added CTE": lambda session: session.execute(insert(Shop).add_cte(delete(Invoice).cte())),
     "update of several tables": lambda session: session.execute(update(Shop).values({Invoice.paid: 0})),
+    "ordered update of several tables": lambda session: session.execute(update(Shop).ordered_values((Invoice.paid, 0))),
     "delete by a base class": lambda session: session.execute(delete(Document)),
     "replace": lambda session: session.execute(insert(Invoice).prefix_with("OR REPLACE").values(id=1, paid=0)),
 }
@@ -129,6 +131,31 @@ def test_a_write_that_would_pass_no_check_is_refused(engine: Engine, write: Call
     with Session(engine) as session:
         with pytest.raises(Misuse, match=r"execute_fenced\(session, update\(…\), lease\)"):
             write(session)
+        session.commit()
+    assert stored(engine) == [(100, 7), (100, 7)]
+
+
+@pytest.mark.parametrize(
+    ("name", "write"),
+    [
+        ("_post_values_clause", "upsert"),
+        ("_prefixes", "replace"),
+        ("_values", "update of several tables"),
+        ("_annotations", "update"),
+    ],
+)
+def test_a_write_is_refused_also_if_sqlalchemy_renames_a_private_name(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch, name: str, write: str
+) -> None:
+    def hide_from_holdfast(element: object, attribute: str) -> Any:
+        if attribute == name and sys._getframe(1).f_globals.get("__name__", "").startswith("holdfast."):
+            raise AttributeError(name, name=name)
+        return object.__getattribute__(element, attribute)
+
+    monkeypatch.setattr(ClauseElement, "__getattribute__", hide_from_holdfast)
+    with Session(engine) as session:
+        with pytest.raises(Unsupported, match=rf"has no {name}: pip install"):
+            UNCHECKED[write](session)
         session.commit()
     assert stored(engine) == [(100, 7), (100, 7)]
 

@@ -6,7 +6,6 @@ holdfast does with replies and events never blocks, so the connection's thread c
 
 from __future__ import annotations
 
-import contextlib
 import encodings.idna  # noqa: F401  # else the first look-up of a host imports it: see `Engine.blocking_link`  # pyright: ignore[reportUnusedImport]
 import logging
 import select
@@ -19,16 +18,13 @@ from typing import Any, ClassVar
 
 from ..._transport.tls import reason
 from ..._util.messages import get_logger
-from .connection import HUNG_UP, BufferedSocket, ZooKeeperConnection
+from .connection import HUNG_UP, BufferedSocket, ZooKeeperClient
 from .target import ZooKeeperTarget
 
 # kazoo has no type annotations.
-_client: Any = import_module("kazoo.client")
 _retry: Any = import_module("kazoo.retry")
 _serialization: Any = import_module("kazoo.protocol.serialization")
 _threading: Any = import_module("kazoo.handlers.threading")
-
-CLOSED_STATES = _client.CLOSED_STATES
 
 log = get_logger("holdfast.zookeeper")
 
@@ -66,10 +62,9 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
     last_error = ""  # why the last attempt to connect to ZooKeeper failed
 
     def start(self) -> None:
-        self._running = True
+        """Start no threads."""
 
-    def stop(self) -> None:
-        self._running = False
+    stop = start
 
     def spawn(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> threading.Thread:
         self.thread = threading.Thread(target=func, args=args, kwargs=kwargs, name="holdfast-zookeeper", daemon=True)
@@ -110,14 +105,6 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
         return [sock for sock in reads if sock in ready], [sock for sock in writes if sock in ready], []
 
 
-class _Client(_client.KazooClient):  # type: ignore[misc]
-    def _session_callback(self, state: Any) -> None:
-        # Stop writes before kazoo handles the change of state. A request sent any later would never get a reply.
-        self._connection.stop_writing()
-        base: Any = super()
-        base._session_callback(state)
-
-
 class _LogFilter(logging.Filter):
     """Drops kazoo's log records that contain passwords, and logs kazoo's warnings at the level INFO."""
 
@@ -136,7 +123,8 @@ _log.addFilter(_LogFilter())
 
 def new_client(target: ZooKeeperTarget) -> Any:
     """Return a new KazooClient. It is not connected yet, and never stops trying to reconnect."""
-    client = _Client(
+    return ZooKeeperClient(
+        target.silence_s,
         hosts=target.hosts + target.chroot,
         timeout=target.session_timeout_s,
         handler=_Handler(),
@@ -144,25 +132,3 @@ def new_client(target: ZooKeeperTarget) -> Any:
         logger=_log,
         **target.options,
     )
-    sasl = client._connection.sasl_options
-    client._connection = ZooKeeperConnection(client, client._conn_retry.copy(), logger=_log, sasl_options=sasl)
-    client._connection.first_timeout_s = target.silence_s
-    return client
-
-
-def break_connection(client: Any) -> None:
-    """Interrupt the connection of a KazooClient that gets no replies, so that it reconnects."""
-    sock = client._connection._socket
-    plain = sock.sock if type(sock) is BufferedSocket else sock
-    if plain is not None:
-        with contextlib.suppress(OSError):  # the connection may be broken already
-            # The shutdown method of a TLS socket would wait for an answer.
-            socket.socket.shutdown(plain, socket.SHUT_RDWR)
-
-
-def abandon(client: Any) -> None:
-    """Drop the connection that a forked child process inherited. The parent process can still use it."""
-    connection = client._connection
-    for sock in (connection._socket, connection._read_sock, connection._write_sock):
-        if sock is not None:
-            sock.close()

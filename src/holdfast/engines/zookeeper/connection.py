@@ -3,6 +3,8 @@
 kazoo hands each request to its I/O thread, which sends the requests one by one. It also needs two socket reads for
 each reply. Here, the calling thread sends a whole batch of requests itself, in one write. One read takes all the
 replies that have arrived.
+
+No other file of this engine uses kazoo's private names.
 """
 
 from __future__ import annotations
@@ -16,7 +18,9 @@ from importlib import import_module
 from typing import Any
 
 # kazoo has no type annotations.
+_client: Any = import_module("kazoo.client")
 _connection: Any = import_module("kazoo.protocol.connection")
+_exceptions: Any = import_module("kazoo.exceptions")
 _serialization: Any = import_module("kazoo.protocol.serialization")
 
 
@@ -50,7 +54,6 @@ class BufferedSocket:
         self.send, self.close = sock.send, sock.close
 
     def pending(self) -> int:
-        """Return the number of received bytes that are buffered and have not been read yet."""
         return len(self._data) - self._at
 
     def recv(self, count: int) -> bytes:
@@ -286,6 +289,64 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             return base._read_header(timeout)
         header, offset = _serialization.ReplyHeader.deserialize(message, 0)
         return header, message, offset
+
+
+class ZooKeeperClient(_client.KazooClient):  # type: ignore[misc]
+    """A KazooClient with a `ZooKeeperConnection`."""
+
+    def __init__(self, first_timeout_s: float, **options: Any) -> None:
+        base: Any = super()
+        base.__init__(**options)
+        own: Any = self
+        sasl = own._connection.sasl_options
+        self._connection = ZooKeeperConnection(self, own._conn_retry.copy(), logger=own.logger, sasl_options=sasl)
+        self._connection.first_timeout_s = first_timeout_s
+
+    @property
+    def granted_s(self) -> float:
+        return self._connection.granted_s
+
+    def _session_callback(self, state: Any) -> None:
+        # Stop writes before kazoo handles the change of state. A request sent any later would never get a reply.
+        self._connection.stop_writing()
+        base: Any = super()
+        base._session_callback(state)
+
+
+def post(client: Any, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
+    """Send the requests in order, without waiting. Each slot gets a reply or an exception."""
+    if client.client_state in _client.CLOSED_STATES:
+        for request, slot in requests:
+            # kazoo's exception says why the session has ended.
+            client._call(request, slot)
+        return
+    try:
+        client._connection.post(requests)
+    except (AttributeError, OSError):  # the connection is being closed
+        for _, slot in requests:
+            slot.set_exception(_exceptions.ConnectionClosedError())
+
+
+def break_connection(client: Any) -> None:
+    """Interrupt the connection of a KazooClient that gets no replies, so that it reconnects."""
+    sock = client._connection._socket
+    plain = sock.sock if type(sock) is BufferedSocket else sock
+    if plain is not None:
+        with contextlib.suppress(OSError):  # the connection may be broken already
+            # The shutdown method of a TLS socket would wait for an answer.
+            socket.socket.shutdown(plain, socket.SHUT_RDWR)
+
+
+def abandon(client: Any) -> None:
+    """Drop the connection that a forked child process inherited. The parent process can still use it."""
+    connection = client._connection
+    for sock in (connection._socket, connection._read_sock, connection._write_sock):
+        if sock is not None:
+            sock.close()
+
+
+def sasl_and_timeout_s(client: Any) -> tuple[Any, float]:
+    return client._connection.sasl_options, client._session_timeout / 1000
 
 
 def _send_nothing(data: bytes) -> int:

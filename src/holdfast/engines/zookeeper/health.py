@@ -43,7 +43,7 @@ class _ObserverSession(ZooKeeperSession):
     granted_s = 0.0
 
     def _prepare(self) -> None:
-        self.granted_s = self.client._connection.granted_s
+        self.granted_s = self.client.granted_s
         self._become_ready()
 
 

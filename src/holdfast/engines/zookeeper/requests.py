@@ -8,8 +8,7 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Any
 
-from .client import CLOSED_STATES
-from .connection import ReplySlot
+from .connection import ReplySlot, post
 from .errors import exceptions
 
 serialization: Any = import_module("kazoo.protocol.serialization")  # kazoo has no type annotations.
@@ -80,17 +79,7 @@ class RequestBatch:
 def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
     """Send the requests in order, without waiting. ``done`` is called once, with a reply or an exception for each."""
     batch = RequestBatch(len(requests), done)
-    slots = [(request, ReplySlot(batch.put, index)) for index, request in enumerate(requests)]
-    if client.client_state in CLOSED_STATES:
-        for request, slot in slots:
-            # kazoo's exception says why the session has ended.
-            client._call(request, slot)
-        return
-    try:
-        client._connection.post(slots)
-    except (AttributeError, OSError):  # the connection is being closed
-        for _, slot in slots:
-            slot.set_exception(exceptions.ConnectionClosedError())
+    post(client, [(request, ReplySlot(batch.put, index)) for index, request in enumerate(requests)])
 
 
 def step_results(reply: Any) -> list[Any]:

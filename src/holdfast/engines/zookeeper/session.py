@@ -15,7 +15,8 @@ from ... import model
 from ..._util.clock import monotonic
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, Misuse, Unavailable
-from .client import abandon, break_connection, new_client
+from .client import new_client
+from .connection import abandon, break_connection
 from .errors import exceptions, refused
 from .requests import Create2, Exists, NodeExistsError, NoNodeError, send, states
 from .state import SessionState
@@ -80,7 +81,6 @@ class ZooKeeperSession:
             self._callbacks.remove(callback)
 
     def connect_error(self, waited_s: float) -> HoldfastError:
-        """Return the exception for a ZooKeeper session that could not be opened in time."""
         reason = self.client.handler.last_error if self.client is not None else ""
         return self._error or Unavailable(
             f"no session with ZooKeeper at {self.target.where} within {waited_s:.1f} s: {reason or 'no answer'}"
@@ -101,7 +101,6 @@ class ZooKeeperSession:
             callback()
 
     def _on_state(self, client: Any, state: Any) -> None:
-        """Handle kazoo's report that the connection is connected, suspended or lost."""
         if client is not self.client:
             return
         if state == states.KazooState.CONNECTED:
@@ -128,7 +127,7 @@ class ZooKeeperSession:
     def _prepare(self) -> None:
         """Check that the granted session timeout is long enough, and create holdfast's parent znodes if needed."""
         self._preparing = True
-        granted_s: float = self.client._connection.granted_s
+        granted_s: float = self.client.granted_s
         needed_s = self.target.session_timeout_s
         if granted_s < needed_s - 0.001:
             with self._lock:
@@ -173,10 +172,9 @@ class ZooKeeperSession:
 
     def is_read_by(self, thread: threading.Thread) -> bool:
         """Return whether ``thread`` is the one that reads ZooKeeper's replies for this session."""
-        return self.client is not None and self.client._connection._connection_routine is thread
+        return self.client is not None and self.client.handler.thread is thread
 
     def exchange(self, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
-        """Send several requests at once, and call ``done`` with the list of all replies."""
 
         def on_replies(replies: list[Any]) -> None:
             self._received_at = monotonic()
@@ -216,7 +214,6 @@ class ZooKeeperSession:
             break_connection(client)
 
     def abandon(self) -> None:
-        """Drop the connection that a forked child process inherited. The parent process can still use it."""
         if self.client is not None:
             abandon(self.client)
         self.state.reset()

@@ -12,6 +12,7 @@ from urllib.parse import unquote
 from ..._transport.urls import is_host, is_port, parse_options
 from ...core.locks.options import DEFAULT_TTL_S
 from ...errors import Misuse, shown
+from .connection import sasl_and_timeout_s
 
 security: Any = import_module("kazoo.security")
 
@@ -126,12 +127,10 @@ def target_of(client: Any) -> ZooKeeperTarget:
     names = ("keyfile", "keyfile_password", "certfile", "ca", "use_ssl", "verify_certs", "check_hostname")
     options = {name: getattr(client, name) for name in names}
     options |= {"auth_data": list(client.auth_data), "randomize_hosts": client.randomize_hosts}
-    options["sasl_options"] = client._connection.sasl_options
+    options["sasl_options"], timeout_s = sasl_and_timeout_s(client)
     hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in client.hosts)
-    session_timeout_s = _checked_length(client._session_timeout / 1000)
-    return ZooKeeperTarget(
-        hosts, client.chroot, session_timeout_s, client.default_acl or security.OPEN_ACL_UNSAFE, options
-    )
+    acl = client.default_acl or security.OPEN_ACL_UNSAFE
+    return ZooKeeperTarget(hosts, client.chroot, _checked_length(timeout_s), acl, options)
 
 
 def _hosts(text: str, scheme: str) -> str:

@@ -6,8 +6,9 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..._util.clock import monotonic, wall
 from ..._util.messages import get_logger
@@ -35,11 +36,21 @@ MAX_POLL_FRACTION = 0.05
 """The largest share of its time that the leader spends polling. It polls a slow job store less often."""
 
 
+class SchedulerParts(NamedTuple):
+    """What a candidate needs of APScheduler's private state."""
+
+    stores: dict[str, Any]
+    lock: Any
+    """APScheduler holds this while it starts due jobs and saves them."""
+    running_jobs: Callable[[], int]
+
+
 class SchedulerCandidate:
     """One scheduler's part in the election. It also saves when each in-memory job last ran, for the next leader."""
 
-    def __init__(self, scheduler: Any, client: Client, election: Election) -> None:
+    def __init__(self, scheduler: Any, parts: SchedulerParts, client: Client, election: Election) -> None:
         self._scheduler = scheduler
+        self._parts = parts
         self._client = client
         self._election = election
         self._leadership: Leadership | None = None
@@ -212,8 +223,7 @@ class SchedulerCandidate:
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
         """Start no more jobs, and save the last runs. For a hand-over, also wait for the running jobs."""
-        # APScheduler holds this lock while it starts due jobs and saves them.
-        with self._scheduler._jobstores_lock:
+        with self._parts.lock:
             self._leadership = None
         if leadership.is_leader and not self._is_stored:
             self._store_last_runs(cell)
@@ -221,11 +231,8 @@ class SchedulerCandidate:
             log.info(
                 "%s asks this scheduler to hand over the leadership of %s", self._request.owner, self._election.name
             )
-            while leadership.is_leader and not self._closing and self._running_jobs():
+            while leadership.is_leader and not self._closing and self._parts.running_jobs():
                 time.sleep(LOOK_S)
-
-    def _running_jobs(self) -> int:
-        return sum(sum(executor._instances.values()) for executor in [*self._scheduler._executors.values()])
 
     def _stay_out(self) -> None:
         """Wait for as long as a request to hand over says, before the next campaign."""
@@ -256,15 +263,15 @@ class SchedulerCandidate:
             self._is_stored = False
 
     def _stores(self, private: bool) -> list[Any]:
-        return [store for store in [*self._scheduler._jobstores.values()] if is_private(store) is private]
+        return [store for store in [*self._parts.stores.values()] if is_private(store) is private]
 
     def _private_jobs(self) -> list[Any]:
-        with self._scheduler._jobstores_lock:
+        with self._parts.lock:
             return [job for store in self._stores(private=True) for job in store.get_all_jobs()]
 
     def _find_new_jobs(self) -> None:
         """Wake the scheduler if a shared job store has a job that is due before its next check."""
-        if not self._scheduler._jobstores_lock.acquire(blocking=False):
+        if not self._parts.lock.acquire(blocking=False):
             return  # the scheduler is checking them itself
         began = monotonic()
         try:
@@ -277,7 +284,7 @@ class SchedulerCandidate:
             # APScheduler logs a warning when it next uses this job store.
             log.debug("could not check the shared job stores for jobs that other processes have added: %s", trouble)
         finally:
-            self._scheduler._jobstores_lock.release()
+            self._parts.lock.release()
         self._look_s = max(LOOK_S, (monotonic() - began) / MAX_POLL_FRACTION)
 
     def _wait(self, timeout_s: float | None = None) -> None:

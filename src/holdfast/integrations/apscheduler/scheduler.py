@@ -1,6 +1,4 @@
-"""A mixin for APScheduler's schedulers. The schedulers of several processes elect a leader, and
-only the leader runs the jobs.
-"""
+"""The mixin for APScheduler's schedulers. No other file uses APScheduler's private names."""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
 
@@ -11,9 +9,9 @@ from threading import get_ident
 from typing import Any
 
 from ..._util.clock import monotonic
-from ...errors import HoldfastError
+from ...errors import HoldfastError, Unsupported
 from ...sync import Client
-from .candidate import RETRY_S, SchedulerCandidate, log
+from .candidate import RETRY_S, SchedulerCandidate, SchedulerParts, log
 from .due_jobs import JobStores
 from .late_runs import TolerantExecutor
 from .modules import base, events, is_private, jobstores
@@ -24,6 +22,11 @@ ASK_S = 5.0
 
 Run = tuple[str, str, datetime]
 """The job store, the job's id, and the time for which the run was scheduled."""
+
+for _name in ("_process_jobs", "_lookup_executor", "_real_add_job"):
+    # If APScheduler did not call the overrides, every scheduler would run the jobs.
+    if not hasattr(base.BaseScheduler, _name):
+        raise Unsupported(f"this version of APScheduler has no {_name}: pip install 'holdfast[apscheduler]'")
 
 
 class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
@@ -138,16 +141,12 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         super()._real_add_job(job, jobstore_alias, replace_existing)
 
     def _keep_next_run_time(self, job: Any, jobstore: Any) -> None:
-        """Give ``job`` the next run time already saved in the shared ``jobstore``. Otherwise each process that starts
-        up and adds the job would reset its timer.
-
-        Do nothing if the job's trigger has changed, or if no other process is the leader.
-        """
+        """Keep a shared job's next run time, which each process that starts and adds the job would reset."""
         if jobstore is None or is_private(jobstore):
             return
         stored = jobstore.lookup_job(job.id)
         if stored is not None and is_same_trigger(job.trigger, stored.trigger) and self._does_another_lead():
-            job._modify(next_run_time=stored.next_run_time)
+            job.next_run_time = stored.next_run_time
 
     def _does_another_lead(self) -> bool:
         if monotonic() - self._asked_at > ASK_S:
@@ -165,7 +164,11 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         return self._another_leads
 
     def _on_start(self, _: object) -> None:
-        self._candidate = SchedulerCandidate(self, self._client, self._election)
+        parts = SchedulerParts(self._jobstores, self._jobstores_lock, self._running_jobs)
+        self._candidate = SchedulerCandidate(self, parts, self._client, self._election)
+
+    def _running_jobs(self) -> int:
+        return sum(sum(executor._instances.values()) for executor in [*self._executors.values()])
 
     def _on_shutdown(self, _: object) -> None:
         if self._candidate is not None:

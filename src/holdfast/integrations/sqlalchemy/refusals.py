@@ -1,7 +1,6 @@
-"""Blocks SQLAlchemy operations that would bypass the check of fencing tokens.
+"""Refuses ORM statements and bulk methods that would change `Fenced` rows without a flush, which checks the token.
 
-Classes with the `Fenced` mixin have their token checked whenever a session flushes one of their objects. ORM statements
-and bulk methods change rows without such a flush. This module makes them raise `Misuse` for those classes.
+No other file uses SQLAlchemy's private names. If one of them is missing, the statement is refused.
 """
 
 from __future__ import annotations
@@ -15,23 +14,20 @@ from sqlalchemy import Delete, Insert, Update, event
 from sqlalchemy.orm import InstanceState, Mapper, ORMExecuteState, Session
 from sqlalchemy.sql import visitors
 
-from ...errors import Misuse
+from ...errors import Misuse, Unsupported
 from .rows import Fenced
 
 CHECKED = "holdfast_checked"
-"""The name of an SQLAlchemy execution option that marks a statement as already checking its fencing token.
+"""The execution option with which `execute_fenced` marks a statement that checks the token itself."""
 
-This module refuses ORM statements that change `Fenced` rows, unless they have this option. `execute_fenced` sets it.
-"""
+
+def _is_fenced(mapper: Mapper[Any]) -> bool:
+    return any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants)
 
 
 def _refuse(what: str, mapper: Mapper[Any]) -> None:
-    """Reject a SQLAlchemy operation that would bypass a model's check of fencing tokens, by raising `Misuse`.
-
-    ``what`` names the operation, such as "bulk_save_objects()". ``mapper`` identifies the model. Do nothing if neither
-    the model nor a subclass has such a check.
-    """
-    if any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants):
+    """Raise `Misuse` for the operation ``what`` if the model, or a subclass of it, is `Fenced`."""
+    if _is_fenced(mapper):
         name = mapper.class_.__name__
         raise Misuse(
             f"{what} would change rows of {name} without checking their fencing tokens. Use "
@@ -42,49 +38,48 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
 
 @event.listens_for(Session, "do_orm_execute")
 def _refuse_statements(state: ORMExecuteState) -> None:
-    """Raise `Misuse` if an ORM statement would change rows of a `Fenced` model without checking their fencing token.
-
-    Nested statements, such as a CTE or one passed to ``from_statement``, are checked too.
-    """
+    """Check an ORM statement, and those nested in it, such as a CTE or one passed to ``from_statement``."""
     if state.execution_options.get(CHECKED):
         return
     for part in visitors.iterate(cast(Any, state.statement)):
-        if isinstance(part, (Update, Delete)):
-            for mapper in _changed_by(part):
-                _refuse("this statement", mapper)
-        elif isinstance(part, Insert) and _replaces_rows(part):
-            for mapper in _changed_by(part):
-                _refuse("this INSERT, unless it has on_conflict_do_nothing(),", mapper)
+        if not isinstance(part, (Insert, Update, Delete)):
+            continue
+        try:
+            for mapper in filter(_is_fenced, _changed_by(part)):
+                if not isinstance(part, Insert):
+                    _refuse("this statement", mapper)
+                elif _replaces_rows(part):
+                    _refuse("this INSERT, unless it has on_conflict_do_nothing(),", mapper)
+        except AttributeError as error:
+            raise Unsupported(
+                f"holdfast cannot tell whether this statement changes Fenced rows, since SQLAlchemy "
+                f"{sqlalchemy.__version__} has no {error.name}: pip install 'holdfast[sqlalchemy]'"
+            ) from error
 
 
 def _changed_by(statement: Any) -> Iterator[Mapper[Any]]:
-    """Yield the SQLAlchemy mapper of each ORM class whose rows ``statement`` changes. There may be several, because on
-    MySQL one UPDATE can change several tables.
-    """
-    # SQLAlchemy has no public way to ask for the columns that a statement sets.
-    for target in (statement.table, *(getattr(statement, "_values", None) or ())):
-        entity = getattr(target, "_annotations", {}).get("parententity")
-        if entity is not None:
+    """Yield the mappers whose rows ``statement`` changes. On MySQL, one UPDATE can change several tables."""
+    columns: list[Any] = []
+    if isinstance(statement, Update):
+        update: Any = statement
+        # SQLAlchemy 2.0 keeps the columns of `ordered_values` apart.
+        columns = [*(update._values or ()), *dict(getattr(update, "_ordered_values", None) or ())]
+    for target in (statement.table, *columns):
+        if not isinstance(target, str) and (entity := target._annotations.get("parententity")) is not None:
             yield entity.mapper
 
 
 def _replaces_rows(statement: Any) -> bool:
     """Return whether an INSERT also changes rows that exist: ON CONFLICT DO UPDATE and its like."""
-    # SQLAlchemy has no public way to ask for these parts of a statement.
-    on_conflict = getattr(statement, "_post_values_clause", None)
-    prefixes = " ".join(str(prefix) for prefix, _ in getattr(statement, "_prefixes", ()))
+    on_conflict = statement._post_values_clause
+    prefixes = " ".join(str(prefix) for prefix, _ in statement._prefixes)
     return "REPLACE" in prefixes.upper() or (
         on_conflict is not None and type(on_conflict).__name__ != "OnConflictDoNothing"
     )
 
 
 def _guard(name: str, changed: Callable[[Any], Iterable[Mapper[Any]]]) -> None:
-    """Patch the SQLAlchemy `Session` method ``name``, such as "bulk_save_objects", to raise `Misuse` if it would bypass
-    a check of fencing tokens. SQLAlchemy has no event hook for such methods.
-
-    ``changed`` is a function that tells which models a call writes to. It takes the call's first argument,
-    and returns their mappers.
-    """
+    """Patch a bulk method of `Session`, which has no event. ``changed`` finds the mappers in its first argument."""
     method: Callable[..., Any] = getattr(Session, name)
 
     @functools.wraps(method)

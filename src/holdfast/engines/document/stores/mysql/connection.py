@@ -1,4 +1,7 @@
-"""One connection to a MySQL server: its session's settings, and what its errors mean."""
+"""One connection to a MySQL server: its session's settings, and what its errors mean.
+
+No other file uses PyMySQL's private names.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +64,11 @@ class _PyMySqlConnection(pymysql.connections.Connection):  # type: ignore[misc]
         if self._wants_tls and not self.server_capabilities & CLIENT.SSL:  # PyMySQL 1.1 would log in unencrypted
             raise pymysql.err.OperationalError(CR.CR_SSL_CONNECTION_ERROR, "TLS is required, but the server has none")
         super()._request_authentication()  # pyright: ignore[reportAttributeAccessIssue, reportUnknownMemberType]
+
+
+def wants_tls(connection: Any) -> bool:
+    # Newer releases of PyMySQL set `ssl` even if the user did not ask for TLS.
+    return bool(getattr(connection, "_ssl_required", connection.ssl))
 
 
 def _log_in(settings: dict[str, Any], timeout_s: float) -> Any:

@@ -6,6 +6,7 @@ from typing import Any
 
 from ....._transport.urls import StoreUrl, resolve_aliases
 from .....errors import Misuse, shown
+from .connection import wants_tls
 
 OPTIONS = ("table", "unix_socket", "ssl_ca", "ssl_cert", "ssl_key")
 
@@ -17,11 +18,9 @@ def settings_of(connection: Any) -> dict[str, Any]:
     database: str | bytes | None = connection.db
     if not database:
         raise Misuse("the given PyMySQL connection names no database: pass database=… to pymysql.connect()")
-    # Newer releases of PyMySQL set `ssl` even if the user did not ask for TLS.
-    wants_tls = getattr(connection, "_ssl_required", connection.ssl)
     settings = {name: getattr(connection, name) for name in ("host", "port", "user", "password", "unix_socket")}
     settings["database"] = database.decode(connection.encoding) if isinstance(database, bytes) else database
-    settings["ssl"] = connection.ctx if wants_tls else None
+    settings["ssl"] = connection.ctx if wants_tls(connection) else None
     return {name: value for name, value in settings.items() if value}
 
 

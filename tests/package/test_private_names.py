@@ -1,0 +1,156 @@
+"""The private names of other libraries that holdfast uses: they exist, stand in one file, and have an upper bound."""
+
+from __future__ import annotations
+
+import ast
+import re
+import runpy
+import tomllib
+from collections.abc import Callable
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from packaging.requirements import Requirement
+
+ROOT = Path(__file__).parents[2]
+SOURCE = ROOT / "src" / "holdfast"
+
+
+def kazoo_objects() -> list[tuple[Any, str]]:
+    from kazoo.client import KazooClient
+
+    client = KazooClient("127.0.0.1:1")
+    return [
+        (client, "_call _conn_retry _connection _pending _queue _session_callback _session_timeout"),
+        (client._connection, "_connect _expand_client_hosts _invoke _read_header _send_ping _send_request _write"),
+        (client._connection, "_read_sock _socket _write_sock _xid"),
+        (client.handler, ""),
+    ]
+
+
+def kazoo_lock_objects() -> list[tuple[Any, str]]:
+    from kazoo.client import KazooClient
+
+    return [(KazooClient("127.0.0.1:1").Lock("/x"), "_delete_node _exclude_names _find_node")]
+
+
+def apscheduler_objects() -> list[tuple[Any, str]]:
+    from apscheduler.executors.pool import ThreadPoolExecutor
+    from apscheduler.job import Job
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    scheduler = BackgroundScheduler(timezone="UTC")
+    return [
+        (scheduler, "_executors _jobstores _jobstores_lock _lookup_executor _process_jobs _real_add_job"),
+        (ThreadPoolExecutor(), "_instances"),
+        (Job, "_jobstore_alias"),
+    ]
+
+
+def pymysql_objects() -> list[tuple[Any, str]]:
+    import pymysql
+
+    connection = pymysql.connect(host="127.0.0.1", port=1, user="nobody", defer_connect=True)
+    connection._force_close()  # in PyMySQL 1.1.0, this creates `_rfile`
+    return [(connection, "_create_ssl_ctx _read_timeout _request_authentication _rfile _sock _write_timeout")]
+
+
+def sqlalchemy_objects() -> list[tuple[Any, str]]:
+    from sqlalchemy import column, table
+
+    rows = table("rows", column("id"))
+    return [(rows.insert(), "_post_values_clause _prefixes"), (rows.update(), "_values"), (rows, "_annotations")]
+
+
+def redis_objects() -> list[tuple[Any, str]]:
+    import redis.asyncio
+
+    address: dict[str, Any] = {"host": "127.0.0.1", "port": 1}
+    return [(redis.Connection(**address), "_sock"), (redis.asyncio.Connection(**address), "_reader _writer")]
+
+
+class Use(NamedTuple):
+    library: str
+    file: str
+    folders: str
+    """Where the library's objects are passed around."""
+    objects: Callable[[], list[tuple[Any, str]]]
+    """Makes objects of the library, each with the names that are used on it."""
+    unchecked: str = ""
+    """Names that only some versions have, and names of holdfast's own that the library has too."""
+
+
+USES = [
+    Use("kazoo", "engines/zookeeper/connection.py", "engines/zookeeper", kazoo_objects, "_call"),
+    Use("kazoo", "_migration/foreign_locks.py", "_migration", kazoo_lock_objects),
+    Use("apscheduler", "integrations/apscheduler/scheduler.py", "integrations/apscheduler", apscheduler_objects),
+    Use(
+        "pymysql",
+        "engines/document/stores/mysql/connection.py",
+        "engines/document/stores/mysql",
+        pymysql_objects,
+        "_ssl_required",
+    ),
+    Use(
+        "sqlalchemy",
+        "integrations/sqlalchemy/refusals.py",
+        "integrations/sqlalchemy",
+        sqlalchemy_objects,
+        "_ordered_values",
+    ),
+    Use("redis", "_transport/redis/connections.py", "_transport/redis engines/redis", redis_objects),
+]
+each_use = pytest.mark.parametrize("use", USES, ids=lambda use: use.file)
+
+
+def names_in(path: Path, own: bool) -> set[str]:
+    """Return the private attributes in a file. Those of ``self``, and methods, count only with ``own``."""
+    found: set[str] = set()
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.Attribute) and (own or ast.unparse(node.value) != "self"):
+            found.add(node.attr)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            found.add(node.value)
+        elif own and isinstance(node, ast.FunctionDef):
+            found.add(node.name)
+    return {name for name in found if re.fullmatch(r"_[a-z]\w*", name)}
+
+
+@each_use
+def test_the_library_has_each_private_name(use: Use) -> None:
+    assert [name for one, names in use.objects() for name in names.split() if not hasattr(one, name)] == []
+
+
+@each_use
+def test_the_private_names_are_listed_here_and_stand_in_one_file(use: Use) -> None:
+    objects = use.objects()
+    theirs = {name for one, _ in objects for name in dir(one)}
+    listed = {name for _, names in objects for name in names.split()}
+    unchecked = set(use.unchecked.split())
+    assert (names_in(SOURCE / use.file, own=True) & theirs ^ listed) <= unchecked
+    theirs -= unchecked
+    others = {path for folder in use.folders.split() for path in (SOURCE / folder).rglob("*.py")} - {SOURCE / use.file}
+    assert {path.name: names for path in others if (names := names_in(path, own=False) & theirs)} == {}
+
+
+@pytest.mark.parametrize("library", sorted({use.library for use in USES}))
+def test_the_library_has_an_upper_bound_that_dependabot_raises(library: str) -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    for_users = [Requirement(one) for extra in extras.keys() - {"test", "bench"} for one in extras[extra]]
+    bounds = [one.specifier for one in for_users if one.name == library]
+    assert bounds
+    assert all("<" in str(bound) and version(library) in bound for bound in bounds)
+    assert f"dependency-name: {library}\n" in (ROOT / ".github" / "dependabot.yml").read_text()
+
+
+def test_an_apscheduler_that_would_run_jobs_on_every_machine_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    from apscheduler.schedulers.base import BaseScheduler
+
+    from holdfast.errors import Unsupported
+    from holdfast.integrations.apscheduler import scheduler
+
+    monkeypatch.delattr(BaseScheduler, "_process_jobs")
+    with pytest.raises(Unsupported, match=r"has no _process_jobs: pip install 'holdfast\[apscheduler\]'"):
+        runpy.run_path(scheduler.__file__, run_name=f"{scheduler.__package__}.copy")
