@@ -59,12 +59,11 @@ def _refuse_statements(state: ORMExecuteState) -> None:
 
 def _changed_by(statement: Any) -> Iterator[Mapper[Any]]:
     """Yield the mappers whose rows ``statement`` changes. On MySQL, one UPDATE can change several tables."""
-    columns: list[Any] = []
-    if isinstance(statement, Update):
-        update: Any = statement
+    targets: list[Any] = [statement.table]
+    if statement.is_update:
         # SQLAlchemy 2.0 keeps the columns of `ordered_values` apart.
-        columns = [*(update._values or ()), *dict(getattr(update, "_ordered_values", None) or ())]
-    for target in (statement.table, *columns):
+        targets += [*(statement._values or ()), *dict(getattr(statement, "_ordered_values", None) or ())]
+    for target in targets:
         if not isinstance(target, str) and (entity := target._annotations.get("parententity")) is not None:
             yield entity.mapper
 
