@@ -88,6 +88,8 @@ class Capabilities:
     """Whether any client of the engine can renew a lease. If False, only the client that requested the lock can."""
     times_waits: bool = True
     """Whether the engine itself records when it admits a waiter. If False, the holder reports that with a renewal."""
+    expiry_lag_s: float = 0.0
+    """How long a claim that nobody renews may outlast its ``remaining_s``."""
 
 
 @dataclass(slots=True)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 import holdfast
@@ -29,3 +31,15 @@ def test_a_call_counts_until_its_time_is_over_also_if_its_client_is_gone(
 def test_an_engine_whose_permits_end_with_their_client_has_no_rate_limits(zookeeper_url: str) -> None:
     with holdfast.connect(zookeeper_url) as hf, pytest.raises(Unsupported, match="rate limits"):
         hf.rate_limit("api", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["sqlite", "redis", "etcd", "postgres", "mysql"])
+def test_a_client_that_comes_back_when_it_was_told_to_is_let_in(request: pytest.FixtureRequest, engine: str) -> None:
+    url = str(request.getfixturevalue(f"{engine}_url"))
+    with holdfast.connect(url, patience_s=60) as hf:
+        hf.rate_limit("api", 1, per_s=3).wait()
+        time.sleep(0.3)  # an engine that counts in whole seconds must not round down
+        time.sleep(hf.rate_limit("api", 1, per_s=3).retry_after_s())
+    with holdfast.connect(url, patience_s=60) as hf:
+        assert hf.rate_limit("api", 1, per_s=3).take()

@@ -72,7 +72,7 @@ async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
     try:
         after_s = await retry_after_s(session, rules, session.runtime.now() + 1.0)
     except HoldfastError:
-        after_s = rules.per_s
+        after_s = rules.per_s + session.engine.capabilities.expiry_lag_s
     error = RateLimited(f"the {rules} allows no more calls now: try again in {after_s:.1f} s")
     error.retry_after_s = after_s
     return error
@@ -81,10 +81,11 @@ async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
 async def retry_after_s(session: Session, rules: RateLimitRules, give_up_at: float = NEVER_S) -> float:
     """Return when a permit is free for a new caller, if each present waiter takes one as soon as it can."""
     queue, calls = await session.call(session.engine.look(rules.turnstile), give_up_at), rules.turnstile.capacity
-    ends = sorted((claim.remaining_s for claim in queue.admitted), reverse=True)
+    lag_s = session.engine.capabilities.expiry_lag_s
+    ends = sorted((claim.remaining_s + lag_s for claim in queue.admitted), reverse=True)
     periods, place = divmod(len(queue.waiting), calls)
     last = calls - 1 - place
-    return periods * rules.per_s + (max(0.0, ends[last]) if last < len(ends) else 0.0)
+    return periods * (rules.per_s + lag_s) + (max(0.0, ends[last]) if last < len(ends) else 0.0)
 
 
 async def take(session: Session, rules: RateLimitRules) -> bool:

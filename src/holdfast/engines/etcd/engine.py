@@ -59,6 +59,8 @@ class EtcdEngine:
             # Only the claim's own client can renew its etcd lease.
             renewed_by_any=False,
             times_waits=False,
+            # etcd rounds the time left down to whole seconds, and revokes expired leases twice a second.
+            expiry_lag_s=1.6,
         )
 
     def blocking_link(self) -> BlockingLink:
