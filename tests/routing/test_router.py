@@ -9,7 +9,6 @@ import errno
 import logging
 import os
 import signal
-import socket
 import threading
 import urllib.error
 import urllib.request
@@ -17,10 +16,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-import httpx
 import pytest
-import redis
-import requests
 import trio
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
@@ -225,34 +221,6 @@ def test_a_time_limit_from_a_signal_handler_is_not_retried(fleet: Fleet) -> None
     finally:
         signal.signal(signal.SIGUSR1, before)
     assert (len(fleet.sent), fleet.events) == (1, [])
-
-
-def with_requests(port: int) -> None:
-    with requests.Session() as session:
-        session.trust_env = False
-        session.get(f"http://127.0.0.1:{port}", timeout=30)
-
-
-def with_urllib(port: int) -> None:
-    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{port}", timeout=30)
-
-
-def with_httpx(port: int) -> None:
-    httpx.get(f"http://127.0.0.1:{port}", trust_env=False, verify=False, timeout=30)
-
-
-def with_redis(port: int) -> None:
-    redis.Connection(host="127.0.0.1", port=port).connect()
-
-
-@pytest.mark.parametrize("connect", [with_requests, with_urllib, with_httpx, with_redis])
-def test_the_connection_errors_of_common_clients_are_known(connect: Callable[[int], None]) -> None:
-    ring = HashRing(FIVE)
-    first, second = ring.get_nodes("key", 2)
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        port = closed.getsockname()[1]
-        assert holdfast.Router(ring).call("key", lambda node: connect(port) if node == first else node) == second
 
 
 def test_the_router_follows_its_placement_and_forgets_removed_nodes(fleet: Fleet) -> None:

@@ -29,6 +29,17 @@ T = TypeVar("T")
 
 _NO_ROUTE = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
 
+_CUT_SHORT = (
+    "ChunkedEncodingError",
+    "ClientPayloadError",
+    "ConnectionError",
+    "IncompleteRead",
+    "IncompleteReadError",
+    "RemoteProtocolError",
+    "ServerDisconnectedError",
+)
+"""What clients raise when a server dies during a call. The socket just ends, so no `OSError` is the cause."""
+
 _all_routes: weakref.WeakSet[Routes] = weakref.WeakSet()
 forks.in_child(lambda: list(map(Routes.forget_tries, _all_routes)))
 
@@ -80,13 +91,11 @@ class RouterBase:
         if not isinstance(error, Exception) or interruption_in(error):
             self._routes.end(ended, INTERRUPTED)
             return False
-        chain: list[BaseException] = []
-        cause: BaseException | None = error
-        while cause is not None and cause not in chain:
-            chain.append(cause)
-            cause = cause.__cause__ or cause.__context__
-            if cause is outer:
-                break
+        chain: list[BaseException] = [error]
+        for one in chain:
+            parts = cast("ExceptionGroup[Exception]", one).exceptions if isinstance(one, ExceptionGroup) else ()
+            causes = one.__cause__ or one.__context__, *parts
+            chain += [cause for cause in causes if cause is not None and cause is not outer and cause not in chain]
         has_failed = any(map(self._is_failure, chain))
         self._routes.end(ended, error if has_failed else None)
         return has_failed
@@ -94,8 +103,10 @@ class RouterBase:
     def _is_failure(self, error: BaseException) -> bool:
         if self._retry_on is not None:
             return isinstance(error, self._retry_on)
-        is_unreachable = isinstance(error, OSError) and error.errno in _NO_ROUTE
-        return is_unreachable or isinstance(error, ConnectionError | TimeoutError | socket.gaierror)
+        if isinstance(error, ConnectionError | TimeoutError | socket.gaierror) or type(error).__name__ in _CUT_SHORT:
+            return True
+        # asyncio keeps only the text of the errors of a host with several addresses.
+        return isinstance(error, OSError) and (error.errno in _NO_ROUTE or str(error).startswith("Multiple exceptions"))
 
     def _next(self, key: Key, tries: list[Try], kind: str = "retried") -> Try | None:
         """Begin another try and add it to ``tries``. A trial was the router's idea, so it costs the call nothing."""
