@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 
 from ..core.lease_holder import Acquisition
 from ..core.locks import extending, several
@@ -17,7 +17,7 @@ from .tasks import sure_exit
 
 
 class Leases(Mapping[str, Lease]):
-    """The leases of a `LockSet`, by name. Each has its own token."""
+    """The leases of a `LockSet`, by name. Each has its own token. Leaving their ``async with`` block releases them."""
 
     def __init__(self, session: Session, gathering: several.Gathering[Lease]) -> None:
         self._session, self._gathering = session, gathering
@@ -48,6 +48,20 @@ class Leases(Mapping[str, Lease]):
     async def release(self) -> None:
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
         await self._gathering.release()
+
+    async def __aenter__(self) -> Self:
+        for lease in self.values():
+            self._session.held_leases.enter(lease)
+        return self
+
+    @sure_exit
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._leave(error)
+
+    async def _finish(self, _: object) -> None:
+        await self.release()
 
     def _cancel_task_on_lost(self) -> None:  # asyncio only
         self._canceller = tasks.runtime_of(self._session).block_canceller()
@@ -97,7 +111,7 @@ class LockSet:
             leases = Leases(session, gathering)
             outer = None if block is None else held.push(several.KEY, leases, block)
             for spec, lease in zip(self._specs, gathering.leases, strict=True):
-                held.push(spec.key, lease)
+                gathering.acquisitions.append(held.push(spec.key, lease))
                 if outer is not None:
                     held.include(spec.key, outer)
             return leases
@@ -123,6 +137,7 @@ class LockSet:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         lease = several.pop_held(self._client.session, self)
+        lease._gathering.spare_reentered()
         await lease._leave(error)
 
     async def _finish(self, acquisition: Acquisition | None) -> None:

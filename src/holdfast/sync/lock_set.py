@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 
 from .._runtime.threads import drive
 from ..core.lease_holder import Acquisition
@@ -18,7 +18,7 @@ from .threads import sure_exit
 
 
 class Leases(Mapping[str, Lease]):
-    """The leases of a `LockSet`, by name. Each has its own token."""
+    """The leases of a `LockSet`, by name. Each has its own token. Leaving their ``with`` block releases them."""
 
     def __init__(self, session: Session, gathering: several.Gathering[Lease]) -> None:
         self._session, self._gathering = session, gathering
@@ -48,6 +48,20 @@ class Leases(Mapping[str, Lease]):
     def release(self) -> None:
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
         drive(self._gathering.release())
+
+    def __enter__(self) -> Self:
+        for lease in self.values():
+            self._session.held_leases.enter(lease)
+        return self
+
+    @sure_exit
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._leave(error)
+
+    def _finish(self, _: object) -> None:
+        self.release()
 
     def _leave(self, error: BaseException | None) -> None:
         try:
@@ -89,7 +103,7 @@ class LockSet:
             leases = Leases(session, gathering)
             outer = None if block is None else held.push(several.KEY, leases, block)
             for spec, lease in zip(self._specs, gathering.leases, strict=True):
-                held.push(spec.key, lease)
+                gathering.acquisitions.append(held.push(spec.key, lease))
                 if outer is not None:
                     held.include(spec.key, outer)
             return leases
@@ -112,6 +126,7 @@ class LockSet:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         lease = several.pop_held(self._client.session, self)
+        lease._gathering.spare_reentered()
         lease._leave(error)
 
     def _finish(self, acquisition: Acquisition | None) -> None:

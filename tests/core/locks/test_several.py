@@ -36,6 +36,29 @@ def test_a_block_holds_each_lock_once(api: Api) -> None:
     api.run(scenario)
 
 
+def test_a_lock_that_was_acquired_again_outlasts_the_block(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        again = hf.lock("b", reentrant=True)
+        async with held(hf.locks(["a", "b", "c"])):
+            lease = await go(again.acquire())
+        assert (lease.state, await taken(hf)) == ("HELD", "b")
+        await go(again.release())
+        assert (await taken(hf), hf.session.held_leases.any_held()) == ("", False)
+
+    api.run(scenario)
+
+
+def test_acquired_leases_end_with_their_own_block(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        async with held(await go(hf.locks(["a", "b"]).try_acquire())) as leases:
+            assert (list(leases), await taken(hf)) == (["a", "b"], "ab")
+            with pytest.raises(Misuse, match="would wait for itself"):
+                await go(hf.lock("b").acquire(1))
+        assert (await taken(hf), hf.session.held_leases.any_held()) == ("", False)
+
+    api.run(scenario)
+
+
 @pytest.mark.parametrize("busy", "abc")
 def test_nothing_is_held_after_a_timeout(api: Api, busy: str) -> None:
     async def scenario(hf: Any) -> None:

@@ -15,6 +15,7 @@ from ...errors import AcquireTimeout, LeaseLost, Misuse, shown
 from ...model import NEVER_S, State, check_name
 from ..claim_state import ClaimState
 from ..engine_client import REQUESTS_AT_ONCE
+from ..lease_holder import Acquisition
 from ..session import Session, lost_message
 from . import lease as leases
 from .claimants import REPORT_AFTER_S
@@ -43,6 +44,7 @@ class Gathering(Generic[L]):
 
     def __init__(self, session: Session, specs: Sequence[LockSpec], new_lease: Callable[..., L]) -> None:
         self.leases: list[L] = []
+        self.acquisitions: list[Acquisition] = []
         self._session, self._specs, self._new_lease = session, specs, new_lease
         self._claim_states: list[ClaimState] = []
 
@@ -108,6 +110,13 @@ class Gathering(Generic[L]):
                     each.callback(self._session.renewer.release_unused, claim_state)
                 elif not claim_state.ended:
                     each.callback(self._session.undo_later, claim_state)
+
+    def spare_reentered(self) -> None:
+        """Leave each lease that a reentrant lock has acquired again to that lock's release."""
+        for one in self.acquisitions:
+            if one.is_open and sum(other.lease is one.lease for other in one.holder.held.get(one.key, ())) > 1:
+                one.holder.forget(one)
+                self._claim_states.remove(one.lease._claim_state)
 
     async def release(self) -> None:
         """Release all locks with one round trip. Raises `LeaseLost` afterwards if one of them was lost."""
