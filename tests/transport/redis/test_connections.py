@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 from holdfast._transport.redis.connections import BUSY_FROM, SHARED_WRITE, SharedRedisConnection
-from holdfast.errors import OutcomeUnknown
+from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import NEVER_S
 
 
@@ -42,7 +42,9 @@ def test_nothing_overtakes_an_unwritten_request_and_closing_writes_it() -> None:
         connection.send_soon(b"a", NEVER_S)
         connection.send(b"b")
         connection.send_soon(b"c", NEVER_S)
-        await connection.exchange(b"d", 0, NEVER_S)
+        exchange = connection.exchange(b"d", 1, NEVER_S)
+        exchange.send(None)  # runs until it waits, without a turn of the loop
+        exchange.close()
         connection.send_soon(b"e", NEVER_S)
         connection.close()
         assert b"".join(writes[BUSY_FROM:]) == b"abcde"
@@ -56,7 +58,44 @@ def test_unwritten_requests_fail_when_the_connection_is_lost() -> None:
         replies = send(connection, BUSY_FROM + 2)
         connection.connection_lost(None)
         await asyncio.sleep(0)
-        assert all(isinstance(reply.result(), OutcomeUnknown) for reply in replies)
+        assert [type(reply.result()) for reply in replies] == [*[OutcomeUnknown] * BUSY_FROM, Unavailable, Unavailable]
         assert len(writes) == BUSY_FROM
+
+    asyncio.run(main())
+
+
+def test_a_request_on_a_lost_connection_fails_at_once() -> None:
+    async def main() -> None:
+        connection, _ = connected()
+        connection.send_soon(b"a", 60.0)
+        connection.connection_lost(None)  # before a task that waited for the connection has resumed
+        assert isinstance(connection.send_soon(b"b", 60.0).result(), Unavailable)
+
+    asyncio.run(main())
+
+
+def test_a_timeout_counts_from_the_write_even_if_the_loop_was_blocked_before_it() -> None:
+    async def main() -> None:
+        connection, _ = connected()
+        send(connection, BUSY_FROM)
+        reply = connection.send_soon(b"a", 60.0)
+        loop = asyncio.get_running_loop()
+        with patch.object(loop, "time", return_value=loop.time() + 100.0):
+            for _ in range(2):  # one turn writes, and timers have run before the next
+                await asyncio.sleep(0)
+            connection.data_received(b":0\r\n" * BUSY_FROM + b":1\r\n")
+        assert reply.result() == 1
+
+    asyncio.run(main())
+
+
+def test_a_request_that_is_cancelled_before_its_write_takes_nobody_elses_reply() -> None:
+    async def main() -> None:
+        connection, writes = connected()
+        *_, cancelled, last = send(connection, BUSY_FROM + 2)
+        cancelled.cancel()
+        await asyncio.sleep(0)
+        connection.data_received(b"".join(b":%d\r\n" % number for number in b"".join(writes)))
+        assert last.result() == BUSY_FROM + 1
 
     asyncio.run(main())

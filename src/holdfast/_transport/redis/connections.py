@@ -20,7 +20,7 @@ from .target import RedisTarget
 log = get_logger("holdfast.redis")
 
 BUSY_FROM = 4
-"""With more unanswered requests than this, `SharedRedisConnection.send_soon` lets requests share a write."""
+"""With this many unanswered requests, `SharedRedisConnection.send_soon` lets requests share a write."""
 
 SHARED_WRITE = 32
 """How many requests share a write at most, so that the server works while the loop prepares the next ones."""
@@ -135,7 +135,7 @@ class SharedRedisConnection(asyncio.Protocol):
         self._replies = ReplyParser()
         # For each unanswered request: its future, when it was sent, and when it times out.
         self._waiting: deque[tuple[asyncio.Future[Any], float, float]] = deque()
-        self._unwritten: list[bytes] = []
+        self._unwritten: list[tuple[bytes, asyncio.Future[Any], float]] = []
         # All requests share one timer, because requests rarely time out.
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER_S
@@ -189,55 +189,46 @@ class SharedRedisConnection(asyncio.Protocol):
 
     def send(self, payload: bytes, timeout_s: float = NEVER_S) -> asyncio.Future[Any]:
         """Send ``payload``, one encoded Redis command, and return a future for its reply."""
-        if self.closed:
-            future = self._loop.create_future()
-            future.set_result(self._not_sent())
-            return future
-        future = self._expect_reply(timeout_s)
-        self._write(payload)
+        future = self._queue(payload, timeout_s)
+        self._flush()
         return future
 
     def send_soon(self, payload: bytes, timeout_s: float) -> asyncio.Future[Any]:
-        """Like `send`, on a connection that is known to be open. If it is busy, write in the loop's next turn."""
-        future = self._expect_reply(timeout_s)
-        if len(self._waiting) <= BUSY_FROM or len(self._unwritten) + 1 == SHARED_WRITE:
-            self._write(payload)
-        else:
-            if not self._unwritten:
-                self._loop.call_soon(self._flush)
-            self._unwritten.append(payload)
+        """Like `send`, but a busy connection writes in the loop's next turn, even if the future is cancelled."""
+        future = self._queue(payload, timeout_s)
+        if len(self._waiting) < BUSY_FROM or len(self._unwritten) == SHARED_WRITE:
+            self._flush()
+        elif len(self._unwritten) == 1:
+            self._loop.call_soon(self._flush)
         return future
-
-    def _write(self, payload: bytes) -> None:
-        """Write ``payload`` behind the unwritten requests, because replies are matched by their order."""
-        if self._unwritten:
-            payload = b"".join((*self._unwritten, payload))
-            self._unwritten.clear()
-        self.transport.write(payload)
-
-    def _flush(self) -> None:
-        if self._unwritten and not self.closed:
-            self._write(b"")
 
     async def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
         """Send several requests at once. Return a reply or an exception for each of them."""
-        if self.closed:
-            return [self._not_sent()] * count
-        futures = [self._expect_reply(timeout_s) for _ in range(count)]
-        self._write(payload)
+        futures = [self._queue(b"" if i else payload, timeout_s) for i in range(count)]
+        self._flush()
         return [await future for future in futures]
 
-    def _not_sent(self) -> Unavailable:
-        return Unavailable(f"the connection to Redis at {self.where} was lost before the request was sent")
-
-    def _expect_reply(self, timeout_s: float) -> asyncio.Future[Any]:
+    def _queue(self, payload: bytes, timeout_s: float) -> asyncio.Future[Any]:
         future: asyncio.Future[Any] = self._loop.create_future()
-        sent_at = self._loop.time()
-        until = sent_at + timeout_s
-        self._waiting.append((future, sent_at, until))
-        if until < self._timer_at:
-            self._set_timer(until)
+        self._unwritten.append((payload, future, timeout_s))
         return future
+
+    def _flush(self) -> None:
+        """Write the queued requests. Their timeouts start only now, because the loop may have been blocked."""
+        requests, self._unwritten = self._unwritten, []
+        if self.closed:
+            error = Unavailable(f"the connection to Redis at {self.where} was lost before the request was sent")
+            for _, future, _ in requests:
+                if not future.done():
+                    future.set_result(error)
+        elif requests:
+            now = self._loop.time()
+            for _, future, timeout_s in requests:
+                until = now + timeout_s
+                self._waiting.append((future, now, until))
+                if until < self._timer_at:
+                    self._set_timer(until)
+            self.transport.write(b"".join([request[0] for request in requests]))
 
     def _set_timer(self, at: float) -> None:
         if self._timer is not None:
