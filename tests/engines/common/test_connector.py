@@ -57,8 +57,21 @@ def test_closing_tells_the_waiting_tasks_and_does_not_cancel_them() -> None:
         server = Server()
         waiting = server.connect()
         await server.attempts.get()
-        server.connector.cancel()
+        server.connector.close()
         with pytest.raises(Misuse, match="closed"):
+            await waiting
+
+    asyncio.run(main())
+
+
+def test_an_attempt_that_the_application_cancels_may_be_repeated() -> None:
+    """A program that cancels all tasks to shut down must still be able to release its locks."""
+
+    async def main() -> None:
+        server = Server()
+        waiting = server.connect()
+        (await server.attempts.get()).cancel()
+        with pytest.raises(Unavailable):
             await waiting
 
     asyncio.run(main())

@@ -17,6 +17,7 @@ class Connector(Generic[C]):
     def __init__(self, engine: str) -> None:
         self._engine = engine
         self._task: asyncio.Task[C] | None = None
+        self._closed = False
 
     async def connect(self, attempt: Callable[[float], Coroutine[Any, Any, C]], where: str, timeout_s: float) -> C:
         task = self._task
@@ -24,9 +25,10 @@ class Connector(Generic[C]):
             task = self._task = asyncio.create_task(attempt(timeout_s), name=f"holdfast-{self._engine.lower()}-connect")
             task.add_done_callback(self._forget)
         await asyncio.wait([task], timeout=timeout_s)
-        if task.cancelled():
+        if self._closed:
             raise Misuse("this client is closed")
-        if not task.done() or isinstance(task.exception(), TimeoutError):
+        # An application that shuts down may cancel all tasks, and then release its locks.
+        if not task.done() or task.cancelled() or isinstance(task.exception(), TimeoutError):
             raise Unavailable(f"no connection to {self._engine} at {where} within {timeout_s:.1f} s")
         return task.result()
 
@@ -36,6 +38,7 @@ class Connector(Generic[C]):
         if not task.cancelled():
             task.exception()  # asyncio logs an exception that nobody has read
 
-    def cancel(self) -> None:
+    def close(self) -> None:
+        self._closed = True
         if self._task is not None:
             self._task.cancel()

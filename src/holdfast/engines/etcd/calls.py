@@ -177,7 +177,7 @@ class AsyncEtcdCalls:
 
     async def close(self) -> None:
         self.closed = True
-        self._connector.cancel()
+        self._connector.close()
         if self._connection is not None:
             self._connection.close()
             await self._connection.lost

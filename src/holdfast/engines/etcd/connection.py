@@ -179,6 +179,8 @@ class SharedEtcdConnection(asyncio.Protocol):
         login = self.members.login
         calls = [start_call(self._connection, request, Http2Call(on_end), login) for request in requests]
         self._send()
+        if self.lost.done():
+            self._connection.end_calls()
         failure: Exception | None = None
         try:
             async with asyncio.timeout(timeout_s):

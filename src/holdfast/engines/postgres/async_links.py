@@ -169,7 +169,7 @@ class AsyncPostgresLink:
 
     async def close(self) -> None:
         self._closed = True
-        self._connector.cancel()
+        self._connector.close()
         if self._cleaning is not None:
             self._cleaning.cancel()
         await asyncio.to_thread(self._signals.close)

@@ -114,7 +114,7 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
 
     async def close(self) -> None:
         self._closed = True
-        self._connector.cancel()
+        self._connector.close()
         if self._subscriber is not None:
             await self._subscriber.close()
             self._subscriber = None
