@@ -78,14 +78,14 @@ def test_a_call_just_before_midnight_is_a_duplicate_of_the_run_at_noon() -> None
 def test_a_failed_run_of_a_period_is_repeated_unless_at_most_once(api: Api, at_most_once: bool) -> None:
     async def scenario(hf: Any) -> None:
         hf.session.runtime.wall = lambda: NOON
-        once = hf.once_per("job:{divisor}", DAY_S, tz="UTC", at_most_once=at_most_once)
+        once = hf.once_per("job", DAY_S, tz="UTC", at_most_once=at_most_once)
         with pytest.raises(ZeroDivisionError):
             await go(once.call(api.function(lambda: 1 / 0)))
         works = api.function(lambda: "ran")
         assert [await go(once.call(works)) for _ in range(2)] == [None if at_most_once else "ran", None]
         hf.session.runtime.wall = lambda: NOON + DAY_S
         assert await go(once.call(works)) == "ran"
-        half = once(api.function(lambda divisor: 1 / divisor))
+        half = hf.once_per("job:{divisor}", DAY_S)(api.function(lambda divisor: 1 / divisor))
         assert [await go(half(divisor)) for divisor in (2, 4, 2)] == [0.5, 0.25, None]
 
     api.run(scenario)
@@ -170,6 +170,41 @@ def test_a_run_whose_result_cannot_be_stored_still_counts(hf: Any, result: Any) 
         hf.once("a").call(lambda: result)
     with pytest.raises(NoResult, match="could not be stored"):
         hf.once("a").call(pytest.fail)
+
+
+@pytest.mark.parametrize("prefix", ["once:", "once-begun:", "done:", "begun:"])
+def test_no_lock_and_no_other_key_is_taken_for_a_record(hf: Any, prefix: str) -> None:
+    once = hf.once("a", at_most_once=True)
+    with hf.lock(prefix + "a"):
+        assert once.call(lambda: 1) == 1
+    assert hf.once(prefix + "a", timeout_s=0).call(lambda: 2) == 2
+    assert once.call(pytest.fail) == 1
+
+
+@pytest.mark.parametrize("recipe", ["once", "once_per"])
+def test_a_placeholder_that_nothing_fills_does_not_make_all_calls_duplicates(hf: Any, recipe: str) -> None:
+    for name in ("hook:{id}", "hook:{event.id}", "{event[id]}"):
+        with pytest.raises(Misuse, match="placeholder"):
+            getattr(hf, recipe)(name, DAY_S).call(pytest.fail)
+    for name in ("{c0ffee00-1234}", '{"id": 1}', "{"):
+        assert getattr(hf, recipe)(name, DAY_S).call(lambda: 1) == 1
+
+
+@both_apis
+@pytest.mark.parametrize("recipe", ["once", "once_per"])
+def test_work_that_nobody_awaits_is_not_recorded_as_done(api: Api, recipe: str) -> None:
+    async def work() -> None: ...
+
+    async def forgets_to_await() -> Any:
+        return work()
+
+    async def scenario(hf: Any) -> None:
+        once = getattr(hf, recipe)("a", DAY_S)
+        with pytest.raises(Misuse, match="returned a coroutine"):
+            await go(once.call(forgets_to_await if api.name == "aio" else work.__call__))
+        assert await go(once.call(api.function(lambda: 1))) == 1
+
+    api.run(scenario)
 
 
 def test_duplicates_that_arrive_during_a_run_wait_and_one_takes_over_from_a_failure() -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import functools
+import inspect
+import re
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
@@ -12,6 +14,7 @@ from ..core.locks.names import call_namer, decorate_inside, is_method_object
 from ..core.locks.options import LockSpec
 from ..core.once import Run
 from ..core.session import Session
+from ..errors import Misuse
 from .lifetime import AsyncClientBase
 from .lock import Lock, _Call  # pyright: ignore[reportPrivateUsage]
 from .tasks import check_function
@@ -30,8 +33,18 @@ class _OnceBase:
         if not await run.is_done():
             async with _Call(Lock(self._client, spec)) as lease:
                 if lease is not None and await run.begin(leases.claim_state_of(session, lease)):
-                    await run.finish(await function())
+                    result = await function()
+                    if inspect.iscoroutine(result):
+                        result.close()
+                        raise Misuse("the function returned a coroutine, which has not run: await it in the function")
+                    await run.finish(result)
         return run.result
+
+    async def _call(self, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        name = self._spec.turnstile.name
+        if re.search(r"\{[A-Za-z_][\w.]*[}\[!:]", name):
+            raise Misuse(f"only a decorator fills the placeholder in {name!r}: for call(), use an f-string")
+        return await self._run(self._spec, functools.partial(check_function(function), *args, **kwargs))
 
     def _decorate(self, function: Any) -> Any:
         if is_method_object(function):
@@ -56,7 +69,7 @@ class Once(_OnceBase):
         Raises `NoResult` if the key has had its run but has no result, and `OutcomeUnknown` if the function has run but
         that could not be recorded.
         """
-        result: R = await self._run(self._spec, functools.partial(check_function(function), *args, **kwargs))
+        result: R = await self._call(function, *args, **kwargs)
         return result
 
     def __call__(self, function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
@@ -76,7 +89,7 @@ class OncePer(_OnceBase):
 
         Raises `OutcomeUnknown` if the function has run but that could not be recorded.
         """
-        result: R | None = await self._run(self._spec, functools.partial(check_function(function), *args, **kwargs))
+        result: R | None = await self._call(function, *args, **kwargs)
         return result
 
     def __call__(self, function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R | None]]:

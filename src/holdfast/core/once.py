@@ -24,8 +24,10 @@ from .locks import lease as leases
 from .locks.options import MAX_PAYLOAD, check_ttl
 from .session import CLEANUP_S, Session
 
-PREFIX = "once:"
-BEGUN = "once-begun:"
+CELL = "once:"
+MARK = "once"
+"""The kind of the marks' turnstiles, which no lock can collide with."""
+BEGUN, DONE, QUEUED = "begun:", "done:", "queued:"
 PAUSE_S = 0.1
 HOUR_S = 3600.0
 MONDAY_S = 3 * 86_400
@@ -117,7 +119,7 @@ class Periods:
 def periods(
     engine: Capabilities, name: str, period_s: float, slack_s: float | None, tz: str | tzinfo | None, at_most_once: bool
 ) -> Periods:
-    cells.check_cell(engine, PREFIX + check_name(name))
+    cells.check_cell(engine, CELL + check_name(name))
     if type(period_s) not in (int, float) or not 0.01 <= period_s <= 366 * 86_400:
         raise Misuse(f"the period must be a number of seconds from 0.01 to a year, not {shown(period_s)}")
     slack_s = min(SLACK_S, period_s / 4) if slack_s is None else slack_s
@@ -142,7 +144,7 @@ class PeriodRun(Run):
 
     def __init__(self, session: Session, name: str, rules: Periods) -> None:
         super().__init__(session, name)
-        self._cell, self._rules, self._at = check_name(PREFIX + name), rules, session.runtime.wall()
+        self._cell, self._rules, self._at = check_name(CELL + name), rules, session.runtime.wall()
         self._number: int | None = None
         self.last_run = ""
 
@@ -197,7 +199,7 @@ def check_marks(engine: Capabilities, keep_s: float) -> None:
 
 
 def _turnstile(name: str) -> Turnstile:
-    return Turnstile("lock", check_name(name), 1)
+    return Turnstile(MARK, check_name(name), 1)
 
 
 def _new_mark(session: Session, name: str, keep_s: float, payload: bytes = b"") -> ClaimState:
@@ -233,7 +235,7 @@ async def remove_mark(session: Session, name: str, claim_id: str | None = None) 
 
 
 async def forget(session: Session, name: str) -> bool:
-    return any([await remove_mark(session, prefix + name) for prefix in (BEGUN, PREFIX)])
+    return any([await remove_mark(session, prefix + name) for prefix in (BEGUN, DONE)])
 
 
 class KeyRun(Run):
@@ -245,7 +247,7 @@ class KeyRun(Run):
         check_name(BEGUN + name)
 
     async def is_done(self) -> bool:
-        found = await _find_mark(self._session, PREFIX + self._name)
+        found = await _find_mark(self._session, DONE + self._name)
         if found is None:
             return False
         if not found.payload:
@@ -269,7 +271,7 @@ class KeyRun(Run):
                 raise ValueError(f"it has {len(payload)}")
         except (TypeError, ValueError, RecursionError) as error:
             payload, wrong = b"", str(error)
-        mark = _new_mark(session, PREFIX + self._name, self._keep_s, payload)
+        mark = _new_mark(session, DONE + self._name, self._keep_s, payload)
 
         async def write() -> None:
             # Each attempt uses the same claim and none withdraws it, or one could take another's for the record.

@@ -17,7 +17,7 @@ from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
 from ..core.locks.names import call_namer
 from ..core.locks.options import LockOptions
-from ..core.once import check_marks, remove_mark, set_mark
+from ..core.once import QUEUED, check_marks, remove_mark, set_mark
 from ..errors import AcquireTimeout, HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ..model import Turnstile, check_name
 from ..sync import Client, Lease
@@ -203,7 +203,7 @@ def queued_once(client: Client, name: str, *, keep_s: float = 3600.0, base: Any 
     def apply_async(self: Any, args: Any = None, kwargs: Any = None, task_id: Any = None, **options: Any) -> Any:
         session, task_id = client.session, str(task_id or uuid.uuid4())
         namer = call_namer(name, self.run)
-        called = f"once-queued:{name if namer is None else namer(*args or (), **kwargs or {})}"
+        called = QUEUED + (name if namer is None else namer(*args or (), **kwargs or {}))
         send = functools.partial(base.apply_async, self, args, kwargs, task_id)
         is_awaited = any(map(options.get, _AWAITED))
         try:

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import functools
+import inspect
+import re
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar
 
@@ -14,6 +16,7 @@ from ..core.locks.names import call_namer, decorate_inside, is_method_object
 from ..core.locks.options import LockSpec
 from ..core.once import Run
 from ..core.session import Session
+from ..errors import Misuse
 from .lifetime import ClientBase
 from .lock import Lock, _Call  # pyright: ignore[reportPrivateUsage]
 from .threads import check_function
@@ -32,8 +35,18 @@ class _OnceBase:
         if not drive(run.is_done()):
             with _Call(Lock(self._client, spec)) as lease:
                 if lease is not None and drive(run.begin(leases.claim_state_of(session, lease))):
-                    drive(run.finish(function()))
+                    result = function()
+                    if inspect.iscoroutine(result):
+                        result.close()
+                        raise Misuse("the function returned a coroutine, which has not run: await it in the function")
+                    drive(run.finish(result))
         return run.result
+
+    def _call(self, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        name = self._spec.turnstile.name
+        if re.search(r"\{[A-Za-z_][\w.]*[}\[!:]", name):
+            raise Misuse(f"only a decorator fills the placeholder in {name!r}: for call(), use an f-string")
+        return self._run(self._spec, functools.partial(check_function(function), *args, **kwargs))
 
     def _decorate(self, function: Any) -> Any:
         if is_method_object(function):
@@ -58,7 +71,7 @@ class Once(_OnceBase):
         Raises `NoResult` if the key has had its run but has no result, and `OutcomeUnknown` if the function has run but
         that could not be recorded.
         """
-        result: R = self._run(self._spec, functools.partial(check_function(function), *args, **kwargs))
+        result: R = self._call(function, *args, **kwargs)
         return result
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
@@ -78,7 +91,7 @@ class OncePer(_OnceBase):
 
         Raises `OutcomeUnknown` if the function has run but that could not be recorded.
         """
-        result: R | None = self._run(self._spec, functools.partial(check_function(function), *args, **kwargs))
+        result: R | None = self._call(function, *args, **kwargs)
         return result
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R | None]:

@@ -88,7 +88,7 @@ def is_rate_limit(one: Turnstile | Snapshot) -> bool:
 
 def _busiest_first(one: Listed) -> tuple[int, int, float, str]:
     is_rate = is_rate_limit(one.turnstile)
-    rank = 2 if is_rate else one.turnstile.name.startswith((once.PREFIX, once.BEGUN))  # marks push out no lock
+    rank = 2 if is_rate else one.turnstile.kind == once.MARK  # marks push out no lock
     return rank, -one.waiting, -one.admitted / one.turnstile.capacity if is_rate else 0, one.turnstile.address
 
 
