@@ -18,11 +18,22 @@ class HoldfastError(Exception):
 class AcquireTimeout(HoldfastError, TimeoutError):
     """The lock was not acquired within ``timeout_s`` seconds. The client has left the queue."""
 
+    def __setstate__(self, state: dict[str, object] | None) -> None:
+        super().__setstate__(state)
+        if vars(self).pop("_rate_limited", False):
+            self.__class__ = RateLimited
+
 
 class RateLimited(AcquireTimeout):
     """A rate limit allowed no call in time. It will in ``retry_after_s`` seconds, unless others come first."""
 
     retry_after_s = 0.0
+
+    def __reduce__(self) -> str | tuple[object, ...]:
+        if type(self) is not RateLimited:
+            return super().__reduce__()
+        # Releases without this class load the pickle as an `AcquireTimeout`.
+        return AcquireTimeout, self.args, {**vars(self), "_rate_limited": True}
 
 
 class LeaseLost(HoldfastError):

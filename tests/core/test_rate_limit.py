@@ -139,3 +139,15 @@ def test_the_time_to_try_again_comes_after_all_waiters() -> None:
         assert all(wait.done() for wait in waits)
 
     Api("aio").run(scenario)
+
+
+def test_a_release_without_rate_limited_loads_its_pickle_as_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    error = RateLimited("no more calls")
+    error.retry_after_s = 3.0
+    stored = pickle.dumps(error)
+    loaded = pickle.loads(stored)
+    assert (type(loaded), loaded.args, vars(loaded)) == (RateLimited, error.args, vars(error))
+    monkeypatch.delattr("holdfast.errors.RateLimited")
+    monkeypatch.setattr(AcquireTimeout, "__setstate__", BaseException.__setstate__)
+    loaded = pickle.loads(stored)
+    assert (type(loaded), loaded.args) == (AcquireTimeout, error.args)
