@@ -14,6 +14,7 @@ from ...model import (
     Change,
     Claim,
     ClaimStatus,
+    ClaimView,
     Fence,
     Listed,
     Page,
@@ -117,14 +118,7 @@ class DocumentEngine:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         def look(change: QueueChange, _: bool) -> Snapshot:
             found = change.look()
-            # The store's time is only estimated, so an age may seem negative, or more than a TTL may seem left.
-            claims = (
-                view._replace(
-                    age_s=max(0.0, view.age_s), remaining_s=min(view.remaining_s, change.claims[view.id].claim.ttl_s)
-                )
-                for view in found.claims
-            )
-            return replace(found, claims=tuple(claims))
+            return replace(found, claims=tuple(_shown(view, change.claims[view.id].claim) for view in found.claims))
 
         return _request("look", lambda client, until: client.change_queue(Update(turnstile, look, until)))
 
@@ -191,3 +185,10 @@ def _request(op: str, body: Body[T]) -> Request[T]:
 
 def _same(reply: T) -> T:
     return reply
+
+
+def _shown(view: ClaimView, claim: Claim) -> ClaimView:
+    # The store's time is only estimated, so an age may seem negative, or more than a TTL may seem left. A detached
+    # claim shows all of that, because others plan by its end.
+    left_s = min(view.remaining_s, claim.ttl_s) if claim.inbox else view.remaining_s
+    return view._replace(age_s=max(0.0, view.age_s), remaining_s=left_s)
