@@ -21,7 +21,7 @@ class AcquireTimeout(HoldfastError, TimeoutError):
     def __setstate__(self, state: dict[str, object] | None) -> None:
         super().__setstate__(state)
         if vars(self).pop("_rate_limited", False):
-            self.__class__ = RateLimited
+            self.__class__ = RateLimited  # pyright: ignore[reportAttributeAccessIssue]
 
 
 class RateLimited(AcquireTimeout):
