@@ -9,7 +9,7 @@ import pytest
 
 import holdfast
 from holdfast import HashRing, Jump, Maglev, Misuse, MultiProbe, Node, Unavailable, Unsupported
-from holdfast.core.groups.roster import NODE
+from holdfast.core.groups.roster import NODE, split_payload
 from holdfast.hooks import RouteEvent
 from holdfast.lab.servers import eventually
 from holdfast.placement import ALGORITHMS
@@ -163,6 +163,11 @@ def test_a_member_that_cannot_be_a_node_is_left_out(api: Api, caplog: pytest.Log
         assert caplog.text.count("leaves a member out") == 3
 
     api.run(scenario)
+
+
+@pytest.mark.parametrize("rest", [b'"ab"', b'{"a":1,"b":2}', b'["a","b"]', b"[1,2]", b"[2]", b"[2,", b"\xff"])
+def test_an_older_members_payload_stays_whole_if_it_only_resembles_a_weight(rest: bytes) -> None:
+    assert split_payload(b"a" + NODE + rest) == (b"a" + NODE + rest, (1.0, None))
 
 
 def test_wrong_arguments_are_refused(api: Api) -> None:

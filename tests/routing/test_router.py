@@ -8,6 +8,7 @@ import contextvars
 import errno
 import logging
 import os
+import pickle
 import signal
 import threading
 import urllib.error
@@ -389,3 +390,28 @@ def test_a_forked_child_has_none_of_its_parents_load_and_is_told_that_a_ring_is_
 
         assert router.call(1, fork) == 0
         assert ring.get_node(1) == "a"
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_does_not_wait_for_its_parents_trial(fleet: Fleet) -> None:
+    key, codes = fleet.key_of("a"), list[int]()
+    fleet.refuse("a")
+    fleet.call(key)
+    fleet.refuse()
+    fleet.now += 1
+
+    def fork(_: str) -> None:
+        if not (child := os.fork()):
+            code = 1
+            with contextlib.suppress(BaseException):
+                code = fleet.call(key) != "a"
+            os._exit(code)
+        codes.append(os.waitpid(child, 0)[1])
+
+    assert (fleet.call(key, fork), codes) == ("a", [0])
+
+
+def test_a_router_says_that_it_cannot_be_pickled(fleet: Fleet) -> None:
+    with pytest.raises(Misuse, match="cannot be pickled"):
+        pickle.dumps(fleet.router)

@@ -18,6 +18,7 @@ from .._runtime.threads import drive
 from .._util import clock, forks
 from .._util.chance import chance
 from .._util.interruptions import interruption_in
+from .._util.pickling import StaysInProcess
 from ..errors import Misuse, shown
 from ..hooks.route_event import RouteEvents, RouteHook
 from ..placement.hashing import Key, is_whole
@@ -44,7 +45,7 @@ _all_routes: weakref.WeakSet[Routes] = weakref.WeakSet()
 forks.in_child(lambda: list(map(Routes.forget_tries, _all_routes)))
 
 
-class RouterBase:
+class RouterBase(StaysInProcess):
     """The options and decisions of both routers."""
 
     _now, _random = staticmethod(clock.monotonic), staticmethod(chance.random)

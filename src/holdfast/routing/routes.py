@@ -64,6 +64,8 @@ class Routes(Breakers[Route]):
         self._mutex, self._load = threading.RLock(), 0
         for route in self._all.values():
             route.load = 0
+            if route.is_on_trial:
+                route.try_again_at, route.is_on_trial = 0.0, False
 
     def first(self, key: Key) -> Try:
         """Begin a call. Only its first try can be a trial, so that it waits for one at most."""

@@ -55,6 +55,12 @@ def test_each_kind_is_in_its_place(hf: FakeClient) -> None:
     assert {one.address for one in found.announcing} >= {"group:workers", "partitions:orders"}
 
 
+def test_a_group_has_the_members_and_payloads_that_it_lists_itself(hf: FakeClient) -> None:
+    with hf.group("web").join(b"10.0.0.7:80", weight=2, zone="x") as member:
+        member.drain(0)
+        assert [one.claim.payload for one in seen(hf).groups[0].members] == [b"10.0.0.7:80"]
+
+
 def test_partitions_are_counted_for_each_member_and_not_listed_as_locks(hf: FakeClient) -> None:
     shares = [client.partitions("orders", 100).join() for client in (hf, hf.other(), hf.other())]
     hf.clock.advance(5)

@@ -13,6 +13,7 @@ from typing import TypeVar
 from ...contract import Request
 from ...core.changes import FailoverChange
 from ...core.engine_client import REQUESTS_AT_ONCE
+from ...core.groups.roster import split_payload
 from ...core.leadership_record import LeadershipRecord
 from ...core.partitions.assignment import Assignment
 from ...core.session import Session
@@ -187,7 +188,8 @@ def summarize(
         if snapshot.kind == "election":
             elections.append(_election(snapshot, lengths, records.get(snapshot.name), at))
         elif snapshot.kind == "group":
-            groups.append(GroupStatus(snapshot.name, lengths.judge(one for one in snapshot.claims if not one.weight)))
+            claims = (one._replace(payload=split_payload(one.payload)[0]) for one in snapshot.claims if not one.weight)
+            groups.append(GroupStatus(snapshot.name, lengths.judge(claims)))
         elif snapshot.kind == "partitions":
             members[snapshot.name], counts[snapshot.name] = lengths.judge(snapshot.claims), snapshot.capacity
         elif snapshot.kind == "partition" and _set_of(snapshot.name) in sets:

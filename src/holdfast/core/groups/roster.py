@@ -63,7 +63,8 @@ def split_payload(stored: bytes) -> tuple[bytes, tuple[float, str | None]]:
         payload, _, node = stored.rpartition(NODE)
         with contextlib.suppress(ValueError, TypeError, RecursionError):
             weight, zone, *_ = json.loads(node)
-            return payload, (weight, zone)
+            if isinstance(weight, int | float) and isinstance(zone, str | None):
+                return payload, (weight, zone)
     return stored, (1.0, None)
 
 
