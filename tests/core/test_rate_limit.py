@@ -151,3 +151,16 @@ def test_a_release_without_rate_limited_loads_its_pickle_as_a_timeout(monkeypatc
     monkeypatch.setattr(AcquireTimeout, "__setstate__", BaseException.__setstate__)
     loaded = pickle.loads(stored)
     assert (type(loaded), loaded.args) == (AcquireTimeout, error.args)
+
+
+def test_a_refusal_by_a_large_limit_does_not_read_its_calls(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        limit = hf.rate_limit("api", 201, per_s=60)
+        while await go(limit.take()):
+            pass
+        await go(hf.clock.advance(10))
+        with pytest.raises(RateLimited) as refused:
+            await go(limit.wait(timeout_s=0))
+        assert (refused.value.retry_after_s, await go(limit.retry_after_s())) == (60, 50)
+
+    api.run(scenario)

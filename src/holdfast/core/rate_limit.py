@@ -6,6 +6,7 @@ permit expires one period later, even if the caller has crashed. No machine has 
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass
 
 from ..contract import Capabilities
@@ -19,6 +20,9 @@ from .session import Session
 
 PREFIX = "semaphore:rate:"
 """The start of the address of each rate limit."""
+
+MOST_READ = 200
+"""The most calls that a refusal reads. A flood of refusals must not overload the engine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,10 +73,10 @@ async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None)
 
 
 async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
-    try:
-        after_s = await retry_after_s(session, rules, session.runtime.now() + 1.0)
-    except HoldfastError:
-        after_s = rules.per_s + session.engine.capabilities.expiry_lag_s
+    after_s = rules.per_s + session.engine.capabilities.expiry_lag_s
+    if rules.turnstile.capacity <= MOST_READ:
+        with contextlib.suppress(HoldfastError):
+            after_s = await retry_after_s(session, rules, session.runtime.now() + 1.0)
     error = RateLimited(f"the {rules} allows no more calls now: try again in {after_s:.1f} s")
     error.retry_after_s = after_s
     return error
