@@ -1,4 +1,4 @@
-"""Locks on any store that can compare and swap. `DocumentStore` says what a store has to do."""
+"""Locks on any backend that can compare and swap. `DocumentStore` says what a backend has to do."""
 
 from ..common.facts import ServerAccess
 from .store import AdvisoryLocks, Document, DocumentStore, DocumentWatch, Throttled

@@ -1,4 +1,4 @@
-"""Sends signals between the clients of a store that can wait for a document to change.
+"""Sends signals between the clients of a backend that can wait for a document to change.
 
 Each client has one document as its inbox. Others append signals to it, one a line. The client waits for
 it, reads it and deletes it. The first line has the id of the latest write, and the date of the first.
@@ -46,7 +46,7 @@ def signals_in(inbox: Document) -> list[Signal]:
 
 
 def remove(key: str, timeout_s: float, wall: float | None = None) -> Steps[bool]:
-    """Delete an inbox, or with ``wall`` only one that is old by then. Return whether the store has answered."""
+    """Delete an inbox, or with ``wall`` only one that is old by then. Return whether the backend has answered."""
     found = yield Call("read", (key,), timeout_s)
     if isinstance(found, Document) and (wall is None or abs(wall - _date(found)) > UNHEARD_S):
         found = yield Call("delete", (key, found.version), timeout_s)

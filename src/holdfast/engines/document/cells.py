@@ -1,4 +1,4 @@
-"""One client's operations on the cells in a document store."""
+"""One client's operations on the cells in a backend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a store that expires documents by itself must keep them."""
+"""How long a backend that expires documents by itself must keep them."""
 
 from __future__ import annotations
 

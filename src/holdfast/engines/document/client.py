@@ -1,4 +1,4 @@
-"""One client's operations on the queues in a document store."""
+"""One client's operations on the queues in a backend."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class DocumentClient:
         documents, key = self._documents, self._key(turnstile)
         timing = documents.timing
         yield from documents.prepare(until)
-        # The queue as it was before the last reading of the store's clock, and before that of the floor of tokens.
+        # The queue as it was before the last reading of the backend's clock, and before that of the floor of tokens.
         timed: QueueState | None = None
         floored: QueueState | None = None
 
@@ -157,7 +157,7 @@ class DocumentClient:
         """Return whether a cached queue should be read again, because a write that rests on it would probably fail."""
         requests = self._documents.requests
         if known.asked_at <= requests.unanswered_at + requests.write_s:
-            return True  # otherwise each renewal in a slow store would collide with the one before
+            return True  # otherwise each renewal in a slow backend would collide with the one before
         if known.state is None:
             # A new queue's token is above the floor only if the queue was absent shortly before the floor is read.
             return self._clock() - known.answered_at > 1.0
@@ -215,7 +215,7 @@ class DocumentClient:
         self._keep_queue(key, turnstile, known)
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
-        """Take note of a copy of a queue that the store has pushed."""
+        """Take note of a copy of a queue that the backend has pushed."""
         key, now = self._key(turnstile), self._clock()
         before = self._queues.get(key)
         known = from_text(

@@ -25,7 +25,7 @@ RECENT = 8
 
 
 OBSERVED_TOMBSTONES = 16
-"""For how many of the newest tombstones each client starts its own countdown, if the store has no exact clock.
+"""For how many of the newest tombstones each client starts its own countdown, if the backend has no exact clock.
 
 Older ones expire at the stored date, which may be wrong. Otherwise they would pile up while no client runs for long.
 """
@@ -143,7 +143,7 @@ def _dump_entry(entry: QueueEntry, shift_s: float) -> dict[str, Any]:
         fields["wanted"] = True
     if entry.renewals:
         fields["renewals"] = entry.renewals
-    # Earlier releases go by "ends" on MySQL, also on a cluster, whose clock is rough. On other stores they ignore it,
+    # Earlier releases go by "ends" on MySQL, also on a cluster, whose clock is rough. On other backends they ignore it,
     # keep the pairs in "seen" until they renew the claim, and use only those of their own machine.
     stamps = entry.renewal.stamps
     if stamps[0][0] != EXACT and entry.renewal.stored_end is not None:

@@ -26,12 +26,12 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 MOST_PAUSE_S = 0.5
-"""The longest pause after a conflict, unless the store is slow."""
+"""The longest pause after a conflict, unless the backend is slow."""
 
 SLOW_REQUESTS, MOST_SLOW_PAUSE_S = 16, 5.0
-"""The longest pause after a conflict in a slow store, in requests and in seconds.
+"""The longest pause after a conflict in a slow backend, in requests and in seconds.
 
-The crowd's own retries may be what slows the store. If the pauses did not grow with that, it would never recover.
+The crowd's own retries may be what slows the backend. If the pauses did not grow with that, it would never recover.
 """
 
 URGENT_ATTEMPTS = 4
@@ -52,13 +52,13 @@ class Outcome(NamedTuple, Generic[S, T]):
 
 
 class Environment(NamedTuple):
-    """The clocks, random numbers and ids that a client uses, and the limits of its store."""
+    """The clocks, random numbers and ids that a client uses, and the limits of its backend."""
 
     clock: Callable[[], float]
     wall: Callable[[], float]
     random: Callable[[], float]
     machine: str
-    """An id of this machine since its last boot. It names `clock` in stamps, if the store tells no time."""
+    """An id of this machine since its last boot. It names `clock` in stamps, if the backend tells no time."""
     new_id: Callable[[], str]
     most_bytes: int = 1_000_000
     write_every_s: float = 0.0
@@ -81,7 +81,7 @@ class Documents:
         self._is_ready = False
 
     def prepare(self, until: Deadline) -> Steps[None]:
-        """Check the store at its first use, and read its clock if there is no recent reading."""
+        """Check the backend at its first use, and read its clock if there is no recent reading."""
         if not self._is_ready:
             yield from check_store(functools.partial(self.ask, until), self._environment.new_id)
             yield from self.read_clock(until)
@@ -90,7 +90,7 @@ class Documents:
             yield from self.read_clock(until)
 
     def read_clock(self, until: Deadline) -> Steps[None]:
-        """Read the store's clock."""
+        """Read the backend's clock."""
         return self.timing.read(functools.partial(self.ask, until))
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: Deadline) -> Steps[Known[S]]:
@@ -187,7 +187,7 @@ class Documents:
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
     def _back_off(self, until: Deadline, conflicts: int, is_urgent: bool) -> Pause:
-        """Return the pause after a conflict. A slow store's does not count against the timeout."""
+        """Return the pause after a conflict. A slow backend's does not count against the timeout."""
         read_s = self.requests.read_s
         request_s = max(read_s, self.requests.write_s)  # the refused write shows a sudden crowd, the average does not
         if is_urgent or until.is_failing or SLOW_REQUESTS * request_s <= MOST_PAUSE_S:
@@ -198,7 +198,7 @@ class Documents:
         return until.pause(pause_s)
 
     def _send(self, signals: Sequence[tuple[str | None, Signal]], until: Deadline) -> Steps[None]:
-        """Write signals to the inboxes of their clients, if the store has inboxes. Errors are ignored."""
+        """Write signals to the inboxes of their clients, if the backend has inboxes. Errors are ignored."""
         if not self._environment.waits:
             return
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):

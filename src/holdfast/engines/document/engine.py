@@ -1,4 +1,4 @@
-"""The engine for any store that can compare and swap. Each queue and each cell is one document there."""
+"""The engine for any backend that can compare and swap. Each queue and each cell is one document there."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from .write_sharing import Update
 T = TypeVar("T")
 
 Body = Callable[[DocumentClient, Deadline], Steps[T]]
-"""The body of a request, which yields the calls to the store."""
+"""The body of a request, which yields the calls to the backend."""
 
 PAGE = 100
 """How many documents are read for one page of a listing."""
@@ -188,7 +188,7 @@ def _same(reply: T) -> T:
 
 
 def _shown(view: ClaimView, claim: Claim) -> ClaimView:
-    # The store's time is only estimated, so an age may seem negative, or more than a TTL may seem left. A detached
+    # The backend's time is only estimated, so an age may seem negative, or more than a TTL may seem left. A detached
     # claim shows all of that, because others plan by its end.
     left_s = min(view.remaining_s, claim.ttl_s) if claim.inbox else view.remaining_s
     return view._replace(age_s=max(0.0, view.age_s), remaining_s=left_s)

@@ -1,4 +1,4 @@
-"""Checks a store at its first use."""
+"""Checks a backend at its first use."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .store import Document
 
 
 def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
-    """Raise an error if the store has another layout, or if it is empty and does not enforce compare-and-swap."""
+    """Raise an error if the backend has another layout, or if it is empty and does not enforce compare-and-swap."""
     found: Document | None = yield from ask("read", LAYOUT_KEY)
     if found is None:
         if not (yield from _honours_conditions(ask, new_id)):
@@ -35,7 +35,7 @@ def check_layout(found: Document) -> None:
 
 
 def layout_text(id: str, floor: int) -> str:
-    """Return the document that has the store's layout and its floor of tokens. ``id`` makes the text unique."""
+    """Return the document that has the backend's layout and its floor of tokens. ``id`` makes the text unique."""
     return f'{{"layout":{LAYOUT},"id":"{id}","floor":{floor}}}'
 
 

@@ -1,4 +1,4 @@
-"""Has a store push the changes of queues, which saves most polls."""
+"""Has a backend push the changes of queues, which saves most polls."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .store import Document, DocumentStore
 LEFT_KEPT = 1024
 """For how many queues a client still handles events after it has stopped following them.
 
-It may follow one again soon, and the store would not repeat the events that were on their way.
+It may follow one again soon, and the backend would not repeat the events that were on their way.
 """
 
 

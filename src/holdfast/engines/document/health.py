@@ -1,4 +1,4 @@
-"""Collects facts about a document store for `holdfast doctor`. Nothing is written."""
+"""Collects facts about a backend for `holdfast doctor`. Nothing is written."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .timing import EXACT, ROUGH
 
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
-    """Read the store's settings and clock, and measure how long reads take."""
+    """Read the backend's settings and clock, and measure how long reads take."""
     try:
         return _read_facts(engine, timeout_s, measure_s)
     finally:

@@ -1,4 +1,4 @@
-"""What a link to a document store does, as operations without I/O: the client's calls, and its background loops.
+"""What a link to a backend does, as operations without I/O: the client's calls, and its background loops.
 
 The links for threads, for asyncio and in the simulator only carry out the steps that these operations yield.
 """
@@ -87,7 +87,7 @@ class LinkOperations:
         return self._in_background(operation, f"read the queue of {turnstile.address}")
 
     def receive(self, turnstile: Turnstile, document: Document | None) -> Steps[None]:
-        """Handle a change of a queue that the store has pushed. ``document`` is None if the queue was deleted."""
+        """Handle a change of a queue that the backend has pushed. ``document`` is None if the queue was deleted."""
         if document is None:
             # A deletion has no version, so only a read can tell whether the event is outdated.
             yield from self.look(turnstile)
@@ -142,7 +142,7 @@ class LinkOperations:
                 sweep_at = self._clock() + blocking_inbox.UNHEARD_S
                 yield from blocking_inbox.sweep(key, LOOK_S, self._environment.wall())
             began, found = self._clock(), (yield Call("wait", (key, None), WAIT_S))
-            # A store that refuses to wait or to delete may also do so without an error.
+            # A backend that refuses to wait or to delete may also do so without an error.
             is_refused = self._clock() - began < 1.0 and found in (None, heard)
             if isinstance(found, Document):
                 for signal in blocking_inbox.signals_in(heard := found):

@@ -1,4 +1,4 @@
-"""The links to a document store, for threads and for asyncio. They carry out the steps of `LinkOperations`."""
+"""The links to a backend, for threads and for asyncio. They carry out the steps of `LinkOperations`."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _log_unexpected(error: Exception) -> None:
 
 
 class DocumentLink:
-    """One client's connection to a document store, shared by the threads of a process."""
+    """One client's connection to a backend, shared by the threads of a process."""
 
     lifeline = None
 
@@ -118,7 +118,7 @@ class DocumentLink:
     def _exchange(self, step: Step) -> Any:
         if isinstance(step, Call):
             if self.operations.is_closed:
-                # The store would open a new connection, and nobody would close it.
+                # The backend would open a new connection, and nobody would close it.
                 return Unavailable("this client is closed")
             return call_store(self._store, step)
         if isinstance(step, Pause):
@@ -130,7 +130,7 @@ class DocumentLink:
         return True
 
     def _run_in_background(self, operation: Steps[None]) -> None:
-        """Run ``operation``, and pass it every error of the store as a reply, so that no error ends a loop."""
+        """Run ``operation``, and pass it every error of the backend as a reply, so that no error ends a loop."""
 
         def exchange(step: Step) -> Any:
             try:
@@ -191,7 +191,7 @@ class DocumentLink:
 
 
 class AsyncDocumentLink:
-    """One client's link for an event loop. It calls the store in threads, unless that has asyncio methods."""
+    """One client's link for an event loop. It calls the backend in threads, unless that has asyncio methods."""
 
     lifeline = None
 

@@ -1,4 +1,4 @@
-"""The keys of documents. Any text is a valid name of a lock, but stores allow only some characters in a key."""
+"""The keys of documents. Any text is a valid name of a lock, but backends allow only some characters in a key."""
 
 from __future__ import annotations
 
@@ -42,4 +42,4 @@ def inbox_key(inbox: str) -> str:
 
 
 LAYOUT_KEY = "holdfast"
-"""The key of the document that has the store's layout and its floor of tokens."""
+"""The key of the document that has the backend's layout and its floor of tokens."""

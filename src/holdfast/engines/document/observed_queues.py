@@ -1,6 +1,6 @@
 """Turns the changes of queues into one client's signals, and decides when it reads each queue again. No I/O.
 
-The further back a waiter is, the less often it polls, so a long queue costs the store hardly more than a short one.
+The further back a waiter is, the less often it polls, so a long queue costs the backend hardly more than a short one.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ GROWTH = 0.25
 """The pause between a waiter's polls, as a share of the time since it last moved up."""
 
 WAITING_S = 2.0
-"""The longest pause between the polls of the first waiter. It is five times as long if the store can wake it."""
+"""The longest pause between the polls of the first waiter. It is five times as long if the backend can wake it."""
 
 HELD_S = 2.0
 """The pause between a holder's polls for waiters."""
 
 FOLLOWED_S = 30.0
-"""The pause between polls if the store pushes changes, in case one is lost."""
+"""The pause between polls if the backend pushes changes, in case one is lost."""
 
 WATCHED_S = 1.0
 """The pause between the polls of a queue whose members are watched."""
@@ -55,7 +55,7 @@ class _Watched:
     follows: bool = False
     """Whether the `Waker` wakes this client."""
     is_followed: bool = False
-    """Whether the store pushes the changes of this queue."""
+    """Whether the backend pushes the changes of this queue."""
     places: dict[str, _WatchedClaim] = field(default_factory=dict[str, _WatchedClaim])
     members: tuple[tuple[str, bool], ...] | None = None
     """The id of each claim as last seen, and whether it is admitted. None unless the members are watched."""
@@ -73,7 +73,7 @@ MOST_EARLY = 256
 
 
 class QueueFollower(Protocol):
-    """Has the store push the changes of queues."""
+    """Has the backend push the changes of queues."""
 
     def follow(self, turnstile: Turnstile) -> None: ...
 
@@ -91,7 +91,7 @@ class Waker(Protocol):
 class ObservedQueues:
     """What one client knows of the queues that concern it.
 
-    ``woken`` says whether the store can wake waiters. ``nudge(at)`` has `due` called by the time ``at``.
+    ``woken`` says whether the backend can wake waiters. ``nudge(at)`` has `due` called by the time ``at``.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Sends requests to a store in the time that an operation has, and keeps the pauses that the store asks for."""
+"""Sends requests to a backend in the time that an operation has, and keeps the pauses that the backend asks for."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ LONGEST = 24
 """How many times its timeout an operation lasts at most."""
 
 LEAST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 300.0
-"""The bounds of a pause that a store asks for."""
+"""The bounds of a pause that a backend asks for."""
 
 PAUSES_KEPT = 4096
 """How many pauses a client remembers before it forgets those that are over."""
 
 
 class Deadline:
-    """When an operation gives up: after ``timeout_s`` seconds, or later while the store answers, up to ``limit``."""
+    """When an operation gives up: after ``timeout_s`` seconds, or later while the backend answers, up to ``limit``."""
 
     def __init__(self, clock: Callable[[], float], timeout_s: float, limit: float = 0.0) -> None:
         now = clock()
@@ -54,7 +54,7 @@ class Deadline:
     def second_chance(self, share: float) -> bool:
         """Extend the deadline if a request has timed out and may be sent again. Return whether it may.
 
-        A store may round a timeout down to half.
+        A backend may round a timeout down to half.
         """
         if not self.resends or self.left_s > self.timeout_s / 2 or not self.extend(share):
             return False
@@ -69,12 +69,12 @@ class Deadline:
 
 
 def pause_of(refusal: Throttled) -> float:
-    """Return the pause that a store has asked for, within bounds."""
+    """Return the pause that a backend has asked for, within bounds."""
     return min(max(LEAST_PAUSE_S, refusal.pause_s), LONGEST_PAUSE_S)
 
 
 class Requests:
-    """One client's requests to a store."""
+    """One client's requests to a backend."""
 
     def __init__(self, clock: Callable[[], float], random: Callable[[], float], write_every_s: float) -> None:
         self.read_s = 0.001
@@ -89,9 +89,9 @@ class Requests:
         self._pauses: dict[tuple[str, ...], tuple[float, str]] = {}  # by method and key: until when, and why
 
     def ask(self, until: Deadline, method: str, *args: Any) -> Steps[Any]:
-        """Call ``method`` of the store, and return its reply.
+        """Call ``method`` of the backend, and return its reply.
 
-        A write gets twice the timeout if the last one was slow. If it times out while the store answers reads, it is
+        A write gets twice the timeout if the last one was slow. If it times out while the backend answers reads, it is
         sent once more with that much. Late in an operation, when its caller may no longer retry, any request that times
         out is sent once more.
         """

@@ -1,7 +1,7 @@
-"""Decides when a claim in a document store expires: as soon as one of two things proves that its lease is over.
+"""Decides when a claim in a backend expires: as soon as one of two things proves that its lease is over.
 
 * The client has *watched* it: a whole TTL has passed on its own clock since it first saw the claim's last renewal.
-* The renewal's *stamp*, the time of its write by the store's clock, is older than the TTL and the clock's skew.
+* The renewal's *stamp*, the time of its write by the backend's clock, is older than the TTL and the clock's skew.
 
 No step back of a clock makes either come early. A stamp is the latest time that the writer's reading allows, and it
 ends a claim only by a reading that was asked for after the stamp was seen.
@@ -22,7 +22,7 @@ MOST_STAMPS = 5
 """How many stamps one renewal has at most. Beyond that, a new one replaces the last."""
 
 MOST_TOMBSTONES = 128
-"""How many tombstones a queue keeps. Older ones matter little, since the store refuses a write that is delayed."""
+"""How many tombstones a queue keeps. Older ones matter little, since the backend refuses a write that is delayed."""
 
 HARMLESS_LAG_S = SKEW_S - 2 * JUMP_S
 """How far one server's clock may have gone back without its stamps seeming too old to the clients of the others."""

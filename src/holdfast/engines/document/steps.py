@@ -1,4 +1,4 @@
-"""The steps that an operation yields to its link: call the store, pause, or wait for another operation."""
+"""The steps that an operation yields to its link: call the backend, pause, or wait for another operation."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ LEAST_CALL_S = 0.001
 
 
 class Call(NamedTuple):
-    """One call to a document store: the name of the method, its arguments and its timeout.
+    """One call to a backend: the name of the method, its arguments and its timeout.
 
     The reply is the method's result, or the exception that it raised.
     """

@@ -1,6 +1,6 @@
 """The interface through which holdfast keeps its locks in a database that can compare and swap.
 
-The guide is docs/stores.md, and `holdfast.testing.contract` has the tests that every store must pass.
+The guide is docs/stores.md, and `holdfast.testing.contract` has the tests that every backend must pass.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from ..common.facts import ServerAccess
 class Document(NamedTuple):
     """The text of a stored document, and its version.
 
-    The version is what the store checks in a conditional write, such as a number, an ETag or a hash of the text.
-    Holdfast never interprets it, and only passes it back to the store.
+    The version is what the backend checks in a conditional write, such as a number, an ETag or a hash of the text.
+    Holdfast never interprets it, and only passes it back to the backend.
     """
 
     text: str
@@ -37,7 +37,7 @@ class Throttled(Unavailable):
 
 
 class DocumentWatch(ABC):
-    """A subscription through which a document store reports changes of its documents to a client.
+    """A subscription through which a backend reports changes of its documents to a client.
 
     The methods do not block, and any thread may call them.
     """
@@ -78,7 +78,7 @@ class AdvisoryLocks(ABC):
 
 
 class DocumentStore(ABC):
-    """A store for small documents with unique keys and conditional writes (compare and swap). Subclass it to keep
+    """A backend for small documents with unique keys and conditional writes (compare and swap). Subclass it to keep
     holdfast's locks in another database.
 
     Several threads may call your methods at the same time. ``timeout_s`` is how many seconds a call may take. A
@@ -98,28 +98,28 @@ class DocumentStore(ABC):
     """
 
     name: str = "document"
-    """The name of the kind of store, for messages, such as ``mysql``."""
+    """The name of the kind of backend, for messages, such as ``mysql``."""
     scope: Scope = "fleet"
-    """Who can share the store: one "process", one "machine", or a "fleet" of machines."""
+    """Who can share the backend: one "process", one "machine", or a "fleet" of machines."""
     most_bytes: int = 1_000_000
     """The maximum size of one document, in bytes."""
     write_every_s: float = 0.0
     """How many seconds must pass between two writes of one document. Some object stores allow one write a second."""
 
     is_reentrant: bool = False
-    """Whether a signal handler may call the store during another call. If not, the main thread's calls use a thread."""
+    """Whether a signal handler may call the backend during a call. If not, the main thread's calls use a thread."""
 
     access: ServerAccess | None = None
-    """The store's hosts, and how secure the connection is, for `holdfast doctor`. None if there is no network."""
+    """The backend's hosts, and how secure the connection is, for `holdfast doctor`. None if there is no network."""
 
     @property
     def where(self) -> str:
-        """The address of the store without passwords, for messages."""
+        """The address of the backend without passwords, for messages."""
         return self.name
 
     @property
     def identity(self) -> str:
-        """A string that identifies where this store keeps its data, such as a server address and a table name.
+        """A string that identifies where this backend keeps its data, such as a server address and a table name.
 
         It contains no passwords, and is the same for all clients that share the data.
         """
@@ -151,7 +151,7 @@ class DocumentStore(ABC):
         """
 
     def time(self, timeout_s: float) -> float | None:
-        """Return the store's time in seconds since 1970, or None. All clients must get it from one clock.
+        """Return the backend's time in seconds since 1970, or None. All clients must get it from one clock.
 
         With this optional method, every client sees a dead holder's lease expire on time. Without it or `rough_time`, a
         machine must first watch the lease go unrenewed for its whole TTL.
@@ -159,7 +159,7 @@ class DocumentStore(ABC):
         return None
 
     def rough_time(self, timeout_s: float) -> float | None:
-        """Return the store's time in seconds since 1970, or None. Two answers at one moment may differ by up to 25 s.
+        """Return the backend's time in seconds since 1970, or None. Two answers at one moment may differ by up to 25 s.
 
         Implement this instead of `time` if the time has whole seconds, as HTTP's ``Date`` does, or comes from one of
         several servers. Each call must ask a server. A client that has not watched a dead holder's lease then sees it
@@ -184,7 +184,7 @@ class DocumentStore(ABC):
         ``version=None`` waits until the document exists. After ``timeout_s`` seconds, return the document as it is, or
         None if it does not exist.
 
-        Implementing this method is optional. If a store offers no way to wake waiting clients, they poll.
+        Implementing this method is optional. If a backend offers no way to wake waiting clients, they poll.
         """
         raise NotImplementedError
 
@@ -197,7 +197,7 @@ class DocumentStore(ABC):
         return {}
 
     def close(self) -> None:  # noqa: B027
-        """Close all connections to the store. Later calls may open them again."""
+        """Close all connections to the backend. Later calls may open them again."""
 
     def abandon(self) -> None:  # noqa: B027
         """Forget all connections in a forked child process, without closing those of its parent."""

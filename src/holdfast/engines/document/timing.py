@@ -1,4 +1,4 @@
-"""What a client knows of the time in a document store. `stamps` decides by it when claims expire.
+"""What a client knows of the time in a backend. `stamps` decides by it when claims expire.
 
 All times in memory are by the client's own clock. Another clock is known only by a reading of it.
 """
@@ -20,7 +20,7 @@ DRIFT_SHARE = 0.01
 """By how much the speeds of two clocks may differ."""
 
 REFRESH_S = 10.0
-"""The age at which a reading of the store's clock is repeated."""
+"""The age at which a reading of the backend's clock is repeated."""
 
 SKEW_S = 25.0
 """By how much two rough times of one moment may differ, because they have whole seconds or come from two servers."""
@@ -29,7 +29,7 @@ JUMP_S = 2.0
 """A clock that has moved against another one by more than this was set."""
 
 EXACT, ROUGH = "time", "rough_time"
-"""The names of a store's clocks, which are those of the methods of `DocumentStore` that read them."""
+"""The names of a backend's clocks, which are those of the methods of `DocumentStore` that read them."""
 
 
 class Reading(NamedTuple):
@@ -42,7 +42,7 @@ class Reading(NamedTuple):
     skew_s: float = 0.0
     """By how much other clients' readings of this clock may differ."""
     lag_s: float = 0.0
-    """How far this client has seen the clock go back. The store's other servers may not have followed."""
+    """How far this client has seen the clock go back. The backend's other servers may not have followed."""
 
     def earliest(self, now: float) -> float:
         return self.told + now - self.answered
@@ -52,7 +52,7 @@ class Reading(NamedTuple):
 
 
 class Timing:
-    """One client's clocks, and its last reading of the store's."""
+    """One client's clocks, and its last reading of the backend's."""
 
     def __init__(self, clock: Callable[[], float], wall: Callable[[], float], machine: str) -> None:
         self.now = clock
@@ -65,19 +65,19 @@ class Timing:
 
     @property
     def is_exact(self) -> bool:
-        """Whether the store tells its exact time."""
+        """Whether the backend tells its exact time."""
         reading = self._reading
         return reading is not None and reading.clock == EXACT
 
     @property
     def is_stale(self) -> bool:
-        """Whether the store's clock must be read again. After a suspension, only the wall clock may show that."""
+        """Whether the backend's clock must be read again. After a suspension, only the wall clock may show that."""
         now = self.now()
         is_old = now - self._asked_at >= REFRESH_S or abs(self._wall() - now - self._booted_at) > JUMP_S
         return is_old and bool(self._methods)
 
     def read(self, ask: Ask) -> Steps[None]:
-        """Read the store's clock. The first call finds out which kind it has, if any."""
+        """Read the backend's clock. The first call finds out which kind it has, if any."""
         sent, booted_at, reading = self.now(), self._wall() - self.now(), None
         for method in self._methods:
             if (told := (yield from ask(method))) is not None:
@@ -92,7 +92,7 @@ class Timing:
         self._reading, self._asked_at, self._booted_at = reading, sent, booted_at
 
     def reading(self) -> Reading:
-        """Return the last reading of the store's clock. If the store has none, this machine's stands in for it."""
+        """Return the last reading of the backend's clock. If the backend has none, this machine's stands in for it."""
         if (reading := self._reading) is not None:
             return reading
         now = self.now()
@@ -100,7 +100,7 @@ class Timing:
         return Reading(f"{self._machine}@{self._wall() - now:.2f}", now, now, now, 0.01)
 
     def shift_s(self) -> float:
-        """Return what turns a time in memory into a date: by the store's clock if it is exact, else by our own."""
+        """Return what turns a time in memory into a date: by the backend's clock if it is exact, else by our own."""
         reading = self._reading
         return reading.earliest(0.0) if reading is not None and reading.clock == EXACT else self._wall() - self.now()
 

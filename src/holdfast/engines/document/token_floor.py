@@ -1,7 +1,7 @@
 """Keeps tokens rising when queues are deleted, whatever the clocks do.
 
-A queue's last token goes with its document. So the store has one number, the floor, that is at least the last token of
-every deleted queue. It is raised before a deletion, and a queue's first token is above it.
+A queue's last token goes with its document. So the backend has one number, the floor, that is at least the last token
+of every deleted queue. It is raised before a deletion, and a queue's first token is above it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ ATTEMPTS = 3
 
 
 class TokenFloor:
-    """The floor as one client knows it. It is stored in the document that has the store's layout."""
+    """The floor as one client knows it. It is stored in the document that has the backend's layout."""
 
     def __init__(self, new_id: Callable[[], str]) -> None:
         self.token = 0

@@ -20,10 +20,10 @@ from .sweeper import Sweeper
 from .timing import DRIFT_SHARE
 
 REST_S = 1.0
-"""How many seconds a queue stays empty before it is deleted, in a store that tells its exact time."""
+"""How many seconds a queue stays empty before it is deleted, in a backend that tells its exact time."""
 
 REST_WITHOUT_CLOCK_S = 3600.0
-"""The same in other stores. There a queue is created together with its first token, so tokens rise only if that write
+"""The same in other backends. There a queue is created together with its first token, so tokens rise only if that write
 is delayed by less than this.
 """
 
@@ -31,7 +31,7 @@ CREATING_S = 60.0
 """How many seconds a queue without a token stays at least. A client has created it empty, and is about to enter it."""
 
 RETRY_S = 10.0
-"""For how many seconds nothing is deleted after the store has failed to answer."""
+"""For how many seconds nothing is deleted after the backend has failed to answer."""
 
 UNUSED_KEPT = 4096
 """How many empty queues a client remembers. Beyond that, the oldest is left to sweeps."""

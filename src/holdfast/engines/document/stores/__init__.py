@@ -1,1 +1,1 @@
-"""The stores that come with holdfast. Each module has one subclass of `DocumentStore`."""
+"""The backends that come with holdfast. Each module has one subclass of `DocumentStore`."""

@@ -1,4 +1,4 @@
-"""Consul's key-value store as a store of documents. Blocking queries wake the waiting clients."""
+"""Consul's key-value store as a backend. Blocking queries wake the waiting clients."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ MALFORMED = (LookupError, TypeError, ValueError)
 
 
 class ConsulStore(DocumentStore):
-    """A store that keeps each document under a key in Consul.
+    """A backend that keeps each document under a key in Consul.
 
     ``url`` has the form ``consul://:TOKEN@host:8500/folder?dc=DATACENTER``, or ``consuls://`` for TLS.
     """

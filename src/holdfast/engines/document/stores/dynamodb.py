@@ -1,4 +1,4 @@
-"""DynamoDB as a store of documents: one table with one item for each document."""
+"""DynamoDB as a backend: one table with one item for each document."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ _TABLE = re.compile(r"[A-Za-z0-9_.-]{3,255}")
 
 
 class DynamoStore(DocumentStore):
-    """A document store that keeps holdfast's data in one DynamoDB table.
+    """A backend that keeps holdfast's data in one DynamoDB table.
 
     ``session`` is a `boto3.Session`, or a URL like ``dynamodb://eu-west-1/holdfast``. With ``create=True``, the table
     is created if it does not exist.

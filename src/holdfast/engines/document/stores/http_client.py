@@ -1,4 +1,4 @@
-"""The HTTP client of the stores on Kubernetes and Consul."""
+"""The HTTP client of the backends on Kubernetes and Consul."""
 
 from __future__ import annotations
 

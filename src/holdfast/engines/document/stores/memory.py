@@ -1,4 +1,4 @@
-"""A store in the memory of this process: the shortest complete example of a store, and the one that tests use."""
+"""A backend in the memory of this process: the shortest complete example of a backend, and the one that tests use."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ..store import Document, DocumentStore, DocumentWatch
 
 
 class MemoryStore(DocumentStore):
-    """A store in memory. ``tells_time``, ``waits`` and ``watches`` switch its optional methods on or off."""
+    """A backend in memory. ``tells_time``, ``waits`` and ``watches`` switch its optional methods on or off."""
 
     name = "memory-store"
     is_reentrant = True

@@ -1,4 +1,4 @@
-"""One MongoDB collection as a store of documents.
+"""One MongoDB collection as a backend.
 
 Writes and reads go by what a majority of the replica set has on disk, so that a failover undoes nothing.
 """
@@ -50,7 +50,7 @@ NO_COMMAND = (59, 115, 303)
 
 
 class MongoStore(DocumentStore):
-    """A document store that keeps holdfast's locks and values in one MongoDB collection.
+    """A backend that keeps holdfast's locks and values in one MongoDB collection.
 
     ``client`` is a `pymongo.MongoClient`, whose read and write settings are ignored, or a URL like
     ``mongodb://user:password@host1,host2/database?replicaSet=rs0&collection=holdfast``.

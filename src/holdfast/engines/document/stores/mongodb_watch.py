@@ -42,7 +42,7 @@ NO_STREAMS = (59, 115, 136, 303, 40324, 40573)
 
 
 class MongoWatch(DocumentWatch):
-    """A watch with a thread of its own. ``documents`` returns the collection, or raises if the store is closed."""
+    """A watch with a thread of its own. ``documents`` returns the collection, or raises if the backend is closed."""
 
     def __init__(self, documents: Callable[[], Any], report: Callable[[str, Document | None], None]) -> None:
         self._documents = documents

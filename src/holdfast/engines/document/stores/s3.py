@@ -1,4 +1,4 @@
-"""S3, or a compatible service, as a store of documents: one object for each.
+"""S3, or a compatible service, as a backend: one object for each document.
 
 Many such services have conditional writes but no conditional deletions, so a deleted document is an empty object.
 """
@@ -38,7 +38,7 @@ _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 
 
 class S3Store(DocumentStore):
-    """A document store that keeps holdfast's data as objects in one bucket of S3 or of an S3-compatible service.
+    """A backend that keeps holdfast's data as objects in one bucket of S3 or of an S3-compatible service.
 
     ``session`` is a `boto3.Session`, or a URL like ``s3://bucket/folder?region=eu-west-1``. ``addressing`` is boto3's
     addressing style for the bucket: "path", "virtual" or "auto". ``sse`` and ``kms_key`` ask S3 for encryption.

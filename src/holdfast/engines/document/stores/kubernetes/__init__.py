@@ -1,3 +1,3 @@
-"""The document store on the Leases of Kubernetes."""
+"""The backend on the Leases of Kubernetes."""
 
 from .store import KubernetesStore as KubernetesStore

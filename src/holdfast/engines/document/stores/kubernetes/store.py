@@ -29,7 +29,7 @@ NAMES_ONLY = "application/json;as=Table;v=v1;g=meta.k8s.io"
 
 
 class KubernetesStore(DocumentStore):
-    """A document store that keeps holdfast's data in Lease objects in one namespace of a Kubernetes cluster.
+    """A backend that keeps holdfast's data in Lease objects in one namespace of a Kubernetes cluster.
 
     ``target`` is a URL such as ``kubernetes://``, ``kubernetes://CONTEXT/NAMESPACE`` or
     ``kubernetes://?kubeconfig=FILE``, or a client object of the package ``kubernetes``. Without a context or a

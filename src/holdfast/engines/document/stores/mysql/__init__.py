@@ -1,3 +1,3 @@
-"""MySQL and MariaDB as a store of documents."""
+"""MySQL and MariaDB as a backend."""
 
 from .store import MySqlStore as MySqlStore

@@ -35,7 +35,7 @@ _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 
 
 class MySqlStore(DocumentStore):
-    """A document store in one table of a MySQL or MariaDB database.
+    """A backend in one table of a MySQL or MariaDB database.
 
     ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a PyMySQL
     connection. If you pass a connection, holdfast only copies its settings. It opens its own connections, which
