@@ -19,7 +19,7 @@ from holdfast.lab.history import Event
 from holdfast.model import Claim, Turnstile
 
 from ..backends.base import Backend
-from ..checks import peace
+from ..checks import fault_free
 from ..checks.agreement import Difference, Queues, check_acquired
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
@@ -179,8 +179,8 @@ class Workload:
         verdicts = [progress.check(events), tokens.check(events), linearizable.check(events)]
         if plan.tame:
             verdicts += [admission.check(events), writes.check(events)]
-            if peace.is_peaceful(plan):
-                verdicts.append(peace.check(events))
+            if fault_free.is_fault_free(plan):
+                verdicts.append(fault_free.check(events))
             if self.fair and self.backend.capabilities.fair:
                 verdicts.append(fairness.check(events))
         return verdicts

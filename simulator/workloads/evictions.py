@@ -91,4 +91,4 @@ class Evictions(Workload):
             elif event["what"] == "ignored" and plan.tame:
                 verdict.add("ignored", f"{event['claim']} was removed by force, though it looked for requests", event)
         was_forced = any(event["what"] == "fault" and event.get("claims") for event in events)
-        return [verdict, *(one for one in super().judge(plan, events) if not (was_forced and one.name == "peace"))]
+        return [verdict, *(one for one in super().judge(plan, events) if not (was_forced and one.name == "fault_free"))]

@@ -11,7 +11,7 @@ from holdfast.core.hand_over import HandOverRequest
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import OUTCOMES, Event
 
-from ..checks import peace
+from ..checks import fault_free
 from ..host import Host
 from ..plan import Plan
 from .application import Application, Attempt, Call, SimulatedClient, expect
@@ -90,7 +90,7 @@ class HandOver(Application):
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         verdicts = super().judge(plan, events)
-        return [*verdicts, check_hand_overs(events, peace.is_peaceful(plan))] if plan.tame else verdicts
+        return [*verdicts, check_hand_overs(events, fault_free.is_fault_free(plan))] if plan.tame else verdicts
 
 
 def _is_over(host: Host) -> bool:
@@ -102,7 +102,7 @@ def _election(host: Host) -> Election:
     return SimulatedClient(host).election("x", host.plan.ttl_s, "stop" if host.index % 2 else "keep_until_deadline")
 
 
-def check_hand_overs(events: Sequence[Event], is_peaceful: bool) -> Verdict:
+def check_hand_overs(events: Sequence[Event], is_fault_free: bool) -> Verdict:
     """Check what each hand-over returned, and that a request reaches only a leader whom its sender has seen leading.
 
     Without faults, and with no other hand-over under way, nobody may lead between the old leader and the named one.
@@ -118,7 +118,7 @@ def check_hand_overs(events: Sequence[Event], is_peaceful: bool) -> Verdict:
             verdict.add("another", f"a hand-over to {call['to']} returned {end['leader']}", call, end)
         if call["to"] is None and any(own["at"] < call["at"] and own["token"] >= end["token"] for own in owns):
             verdict.add("the same", f"a hand-over returned {end['leader']}, which led before it began", call, end)
-        if is_peaceful and call["to"] and sum(c["at"] <= end["at"] and call["at"] <= e["at"] for c, e in calls) == 1:
+        if is_fault_free and call["to"] and sum(c["at"] <= end["at"] and call["at"] <= e["at"] for c, e in calls) == 1:
             asked = [one for one in events if one["what"] == "asked" and call["at"] < one["at"] < end["at"]]
             for own in owns:
                 if asked and asked[0]["token"] < own["token"] < end["token"]:

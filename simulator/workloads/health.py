@@ -11,7 +11,7 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import UNBOUNDED
 
-from ..checks import peace
+from ..checks import fault_free
 from ..host import Host
 from ..plan import Fault, Plan
 from .application import Application, Attempt, SimulatedClient, expect
@@ -57,7 +57,7 @@ class GroupHealth(Application):
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         verdicts = super().judge(plan, events)
         # A heartbeat may be late by a sixth of the TTL, so this needs a faster network than a lease does.
-        is_fast = peace.is_peaceful(plan.but(faults=(), base_s=4 * plan.base_s))
+        is_fast = fault_free.is_fault_free(plan.but(faults=(), base_s=4 * plan.base_s))
         if is_fast and all(fault.kind == "kill" for fault in plan.faults):
             verdicts.append(check_suspicions(events))
         return verdicts

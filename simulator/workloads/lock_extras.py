@@ -11,7 +11,7 @@ from holdfast.errors import LeaseLost, Unavailable
 
 from ..backends.documents import Documents, features_of
 from ..checks.agreement import prompt_s
-from ..checks.peace import is_peaceful
+from ..checks.fault_free import is_fault_free
 from ..host import Held, Host
 from ..plan import KEYS, Plan
 from .application import Application, Attempt, SimulatedClient, count_under, expect
@@ -50,7 +50,7 @@ class Extending(Application):
         """Extend a lease that lasts at most ``first_s`` more, up to three times. Sometimes wait for its end."""
         plan, random, now = host.plan, host.random, host.runtime.now
         ttl_s = held.claim_state.claim.ttl_s
-        is_calm = is_peaceful(plan) and not plan.has_slow_messages and not self.backend.notice_s
+        is_calm = is_fault_free(plan) and not plan.has_slow_messages and not self.backend.notice_s
         promised, latest = now() + lease.remaining_s, now() + first_s
         for _ in range(random.randrange(4)):
             seconds, was_lost = ttl_s * random.choice((0.1, 0.8, 2.5)), not lease.is_held
@@ -127,7 +127,7 @@ class Claimants(Application):
                     looked_at, holders, seen_at, waiters = now(), await lock.holders(), now(), await lock.waiters()
                     expect(host, len(holders) <= permits, "a look shows no more holders than fit")
                     expect(host, not any(one.held_s for one in waiters), "a waiter has not held the lock")
-                    if is_peaceful(plan) and not plan.has_slow_messages:
+                    if is_fault_free(plan) and not plan.has_slow_messages:
                         mine = [one for one in holders if one.token == lease.token]
                         expect(host, [(one.owner, one.payload) for one in mine] == [(host.name, payload)], SEES_ITSELF)
                         slack_s = prompt_s(plan, host.backend) + UNNOTED_S + (seen_at - asked_at) / 50

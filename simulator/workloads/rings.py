@@ -15,7 +15,7 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import UNBOUNDED
 
-from ..checks import peace
+from ..checks import fault_free
 from ..host import Exposed, Host, Interrupted
 from ..plan import SERVER, Fault, Plan
 from .application import SimulatedClient, check_promises, expect
@@ -120,7 +120,7 @@ class Ring(Workload):
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         verdicts = [*super().judge(plan, events), check_promises(events)]
-        is_fast = peace.is_peaceful(plan.but(tame=True, faults=())) and not plan.has_slow_messages
+        is_fast = fault_free.is_fault_free(plan.but(tame=True, faults=())) and not plan.has_slow_messages
         if is_fast and all(fault.on == SERVER and fault.kind in OUTAGES for fault in plan.faults):
             verdicts.append(check_steadiness(events, checks_drains=not plan.faults))
         return verdicts

@@ -10,7 +10,7 @@ from holdfast.lab.checkers import Verdict, admission, progress, tokens
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S
 
-from ..checks import peace
+from ..checks import fault_free
 from ..checks.agreement import check_acquired, settle_s
 from ..checks.calls import calls_of
 from ..host import Exposed, Host, Interrupted
@@ -59,7 +59,7 @@ class WorkerIds(Workload):
         verdicts = [progress.check(events), tokens.check(events)]
         if plan.tame:
             verdicts += [admission.check(events), check_smallest(plan, events)]
-        return [*verdicts, peace.check(events)] if peace.is_peaceful(plan) else verdicts
+        return [*verdicts, fault_free.check(events)] if fault_free.is_fault_free(plan) else verdicts
 
 
 def check_smallest(plan: Plan, events: list[Event]) -> Verdict:

@@ -36,7 +36,7 @@ ENDS_EARLY = ("ends_when_unsure", "max_hold_s")
 """The options with which a holder asks for an early end of its lease."""
 
 
-def is_peaceful(plan: Plan) -> bool:
+def is_fault_free(plan: Plan) -> bool:
     """Return whether clients should never lose a lease in the simulated run ``plan``.
 
     That is the case if the run has no faults, and its TTL is long enough to outlast slow messages.
@@ -54,7 +54,7 @@ def check(events: Sequence[Event]) -> Verdict:
 
     The returned `Verdict` has a violation for each lease that was lost earlier.
     """
-    verdict = Verdict("peace")
+    verdict = Verdict("fault_free")
     owns: dict[str, Event] = {}
     for event in events:
         if event["what"] == "own" and event.get("renews", True) and not any(map(event.get, ENDS_EARLY)):
