@@ -92,6 +92,14 @@ class Capabilities:
     """How long a claim that nobody renews may outlast its ``remaining_s``."""
 
 
+def _unpickle(self: Capabilities, values: list[object]) -> None:
+    Capabilities.__init__(self, *values)  # type: ignore[arg-type]
+
+
+# Older pickles lack the last fields. In the class, `dataclass` of Python 3.11.3 would replace this method.
+Capabilities.__setstate__ = _unpickle  # type: ignore[attr-defined]
+
+
 @dataclass(slots=True)
 class Request(Generic[T]):
     """One request: its ``body`` in the engine's own format, and a function to ``parse`` the reply."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import importlib
+import pickle
 import pkgutil
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 
@@ -221,6 +223,40 @@ assert old.Machine is new.Machine and old.Ntp is new.NtpState and main is new_ma
 assert Change is FailoverChange and Step is ChangeStep
 files = [module.__file__ for name, module in sys.modules.items() if "holdfast" in name and hasattr(module, "__file__")]
 assert len(files) == len(set(files))
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("lab.doctor.machine.watch_pauses", "doctor.machine.watch_pauses"),
+        ("lab.doctor.machine.Ntp", "doctor.machine.NtpState"),
+    ],
+)
+def test_a_patch_of_an_old_path_reaches_the_code_and_is_undone(old: str, new: str) -> None:
+    original = pkgutil.resolve_name(f"holdfast.{new}")
+    with mock.patch(f"holdfast.{old}") as patched:
+        assert pkgutil.resolve_name(f"holdfast.{new}") is pkgutil.resolve_name(f"holdfast.{old}") is patched
+    assert pkgutil.resolve_name(f"holdfast.{new}") is pkgutil.resolve_name(f"holdfast.{old}") is original
+
+
+def test_an_old_module_lists_its_names() -> None:
+    assert {"StoreAdmin", "Planned"} <= set(dir(importlib.import_module("holdfast.store.admin")))
+
+
+def test_an_old_module_is_pickled_by_its_name() -> None:
+    module = importlib.import_module("holdfast.store.admin")
+    assert pickle.loads(pickle.dumps(module)) is module
+
+
+def test_a_reload_adds_no_second_import_hook() -> None:
+    program = """
+import importlib, sys, holdfast.core.roster as old, holdfast
+hooks = list(sys.meta_path)
+importlib.reload(holdfast), importlib.reload(old)
+assert sys.meta_path == hooks and old.Member is holdfast.Member
 """
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")

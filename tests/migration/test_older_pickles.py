@@ -14,7 +14,7 @@ from tests.support import ROOT
 OLDER = ROOT / "tests" / "releases" / "0bcefb6.zip"
 
 IMPORTS = """
-import holdfast
+import holdfast, holdfast.contract
 from holdfast.core import assignment, chronicle
 from holdfast.store import admin, operations
 """
@@ -27,6 +27,7 @@ OBJECTS = [
     "holdfast.Node(2.0, 'east')",
     "holdfast.Server('redis://127.0.0.1', 2.0, 'east')",
     "holdfast.Change('key', b'value')",
+    "holdfast.contract.Capabilities('redis', 'fleet', *[True] * 7, 'a counter', 0.1, 1000, tied=True)",
     "holdfast.ShardedStore",
     "holdfast.aio.ShardedStore",
     "holdfast.StaleToken",

@@ -60,20 +60,41 @@ def _new_path(path: str) -> str | None:
 
 
 class _OldModule(ModuleType):
-    """A module at an old path. It has no names of its own, and shows those of the module at the new path."""
+    """A module at an old path. Its names are read, set and deleted at their new places, so that patches work."""
 
     def __getattr__(self, name: str) -> object:
-        if name.startswith("__") and name != "__all__":  # With the new `__path__`, submodules would be loaded twice.
-            raise AttributeError(name)
-        prefix = f"{self.__name__.removeprefix('holdfast.')}:"
-        if new := MOVED.get(prefix + name):
-            path, _, name = new.partition(":")
-            return getattr(import_module(f"holdfast.{path}"), name)
-        module = import_module(_new_path(self.__name__) or "")
         if name == "__all__":
+            module = self.__place(name)[0]
+            prefix = f"{self.__name__.removeprefix('holdfast.')}:"
             names = getattr(module, name, [one for one in vars(module) if not one.startswith("_")])
             return [*names, *(old.removeprefix(prefix) for old in MOVED if old.startswith(prefix))]
-        return getattr(module, name)
+        if name.startswith("__"):  # With the new `__path__`, submodules would be loaded twice.
+            raise AttributeError(name)
+        return getattr(*self.__place(name))
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name.startswith("__") or name in vars(self) or isinstance(value, _OldModule):
+            vars(self)[name] = value
+        else:
+            setattr(*self.__place(name), value)
+
+    def __delattr__(self, name: str) -> None:
+        if name in vars(self):
+            del vars(self)[name]
+        else:
+            delattr(*self.__place(name))
+
+    def __dir__(self) -> list[str]:
+        return self.__all__  # type: ignore[return-value]
+
+    def __reduce__(self) -> tuple[object, ...]:  # cloudpickle knows only the exact type of modules.
+        return import_module, (self.__name__,)
+
+    def __place(self, name: str) -> tuple[ModuleType, str]:
+        if new := MOVED.get(f"{self.__name__.removeprefix('holdfast.')}:{name}"):
+            path, _, name = new.partition(":")
+            return import_module(f"holdfast.{path}"), name
+        return import_module(_new_path(self.__name__) or ""), name
 
 
 class OldPaths:
@@ -81,7 +102,8 @@ class OldPaths:
 
     @classmethod
     def install(cls) -> None:
-        sys.meta_path.append(cls())
+        if not any(isinstance(hook, cls) for hook in sys.meta_path):
+            sys.meta_path.append(cls())
 
     def find_spec(self, path: str, *_: object) -> ModuleSpec | None:
         new = _new_path(path)
