@@ -192,7 +192,9 @@ def test_an_engine_tells_each_claim_what_the_reference_does(engine: str, request
             place = Turnstile("semaphore", run, capacity + which % 3)
             for seat in (model, ours):
                 if verb != "leave":
-                    seat.enter(place, seat.claim(f"{run}{step}", min(weight, capacity)), nowait=verb == "nowait")
+                    # Nobody renews here, and an engine tells waiters when a holder's lease nears its end.
+                    claim = seat.claim(f"{run}{step}", min(weight, capacity), ttl_s=600.0)
+                    seat.enter(place, claim, nowait=verb == "nowait")
                 elif stand:
                     seat.leave(place, stand[which % len(stand)].id)
         told = said(model, run)

@@ -30,7 +30,9 @@ def expire(server: ZooKeeperServer, client: Any) -> None:
 
 def expire_session(server: ZooKeeperServer, session: Any) -> None:
     """End this session at the server: a client may have several."""
-    double = KazooClient(server.address, client_id=session.client.client_id)
+    # The real client takes the session back when it reconnects, so the double may have to connect several times.
+    retry = {"max_tries": -1, "delay": 0.01, "max_delay": 0.05}
+    double = KazooClient(server.address, client_id=session.client.client_id, connection_retry=retry)
     double.start(60)
     double.stop()
     double.close()

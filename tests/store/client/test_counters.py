@@ -14,6 +14,8 @@ from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.client.operations import StoreOperations
+from holdfast.store.protocol import update_queue
+from holdfast.store.transport import node_health
 from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
@@ -42,7 +44,13 @@ def new_store(api_name: str, urls: list[str]) -> Iterator[Callable[..., Any]]:
 
 
 @pytest.mark.parametrize("preset", ["", "cache"])
-def test_no_count_of_many_clients_is_lost(new_store: Callable[..., Any], preset: str) -> None:
+def test_no_count_of_many_clients_is_lost(
+    new_store: Callable[..., Any], preset: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A client that stalls loses its turn, and may then get `OutcomeUnknown`. The simulator covers that.
+    monkeypatch.setattr(update_queue, "TURN_MS", 30_000)
+    monkeypatch.setattr(update_queue, "WAIT_MS", 30_000)
+    monkeypatch.setattr(node_health, "LEAST_TRY_S", 10.0)
     stores = [new_store(preset) for _ in range(4)]
     totals: list[int] = []
 
