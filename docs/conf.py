@@ -18,6 +18,7 @@ PARTS = {
     "Start": ["docs/tutorial", "docs/choosing", "docs/index"],
     "Tasks": [],  # what no other part has
     "Operations": [
+        "docs/troubleshooting",
         *("docs/connecting", "docs/redis", "docs/postgres", "docs/etcd-zookeeper", "docs/sqlite"),
         *("docs/stores", "docs/doctor", "docs/least-privilege", "docs/observing", "docs/store-servers"),
     ],
