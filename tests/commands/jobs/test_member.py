@@ -35,6 +35,12 @@ def test_every_item_is_run_and_recorded_once(fleet: Fleet) -> None:
     assert all(one["code"] == 0 and one["member"] == "me" and one["token"] > 0 for one in records)
 
 
+def test_a_command_gets_the_token_under_which_its_item_is_recorded(fleet: Fleet) -> None:
+    fleet.member(lines(6), ("sh", "-c", 'echo "$1 $HOLDFAST_TOKEN" >> "$0"', str(fleet.log), "{}")).run()
+    assert fleet.ran == sorted(f"{one['item']} {one['token']}".encode() for one in fleet.records())
+    assert len(fleet.ran) == 6
+
+
 def test_members_share_the_union_of_their_inputs(fleet: Fleet) -> None:
     runs = [fleet.start(fleet.member(lines(40, start), name=f"m{start}")) for start in (0, 10, 20)]
     summaries = [one.result() for one in runs]
