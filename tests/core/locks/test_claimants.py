@@ -12,6 +12,7 @@ import pytest
 
 from holdfast import Claimant
 from holdfast.lab.servers import eventually
+from holdfast.model import WaitedClaim
 from tests.support.apis import Api, go
 
 
@@ -25,6 +26,21 @@ def test_a_wait_does_not_count_as_held(api: Api) -> None:
         (one,) = await go(lock.holders())
         rounded = replace(one, waited_s=round(one.waited_s), held_s=round(one.held_s))
         assert rounded == Claimant(hf.session.owner, lease.token, b"job 7", 2, 40, 5)
+
+    api.run(scenario)
+
+
+@pytest.mark.parametrize(("others", "is_reported"), [(255, True), (256, False)])
+def test_a_client_with_a_crowd_of_claims_spends_no_request_on_reporting_waits(
+    api: Api, others: int, is_reported: bool
+) -> None:
+    async def scenario(hf: Any) -> None:
+        hf.engine.capabilities = replace(hf.engine.capabilities, times_waits=False)
+        kept = [await go(hf.lock(f"kept{number}").acquire()) for number in range(others)]
+        await go(hf.other().lock("x", max_hold_s=2).acquire())
+        lease = await go(hf.lock("x").acquire(10))
+        assert isinstance(lease._claim_state.claim, WaitedClaim) is is_reported
+        assert all(one.is_held for one in kept)
 
     api.run(scenario)
 

@@ -11,6 +11,9 @@ from ..session import Session
 LEAST_REPORTED_S, REPORT_AFTER_S = 1.0, 0.1
 """Which waits a holder reports to an engine that cannot time them, and when. Quick hand-overs thus cost no request."""
 
+MOST_CLAIMS = 256
+"""A client with more claims reports no waits, since so many reports would delay its renewals."""
+
 
 @dataclass(frozen=True, slots=True)
 class Claimant:
@@ -57,7 +60,7 @@ def report_wait(session: Session, claim_state: ClaimState) -> None:
     asked_at, now = claim_state.first_sent, claim_state.admitted_at
     if session.engine.capabilities.times_waits or asked_at is None or claim_state.turnstile.announces:
         return
-    if now - asked_at >= LEAST_REPORTED_S:
+    if now - asked_at >= LEAST_REPORTED_S and len(session.claim_states) <= MOST_CLAIMS:
         claim = WaitedClaim(*claim_state.claim)
         claim.waited_s, claim_state.claim = now - asked_at, claim
         claim_state.due = min(claim_state.due, now + REPORT_AFTER_S)
