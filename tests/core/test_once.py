@@ -200,7 +200,7 @@ def test_work_that_nobody_awaits_is_not_recorded_as_done(api: Api, recipe: str) 
 
     async def scenario(hf: Any) -> None:
         once = getattr(hf, recipe)("a", DAY_S)
-        with pytest.raises(Misuse, match="returned a coroutine"):
+        with pytest.raises(Misuse, match="returned <coroutine"):
             await go(once.call(forgets_to_await if api.name == "aio" else work.__call__))
         assert await go(once.call(api.function(lambda: 1))) == 1
 

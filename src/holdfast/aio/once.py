@@ -36,7 +36,7 @@ class _OnceBase:
                     result = await function()
                     if inspect.iscoroutine(result):
                         result.close()
-                        raise Misuse("the function returned a coroutine, which has not run: await it in the function")
+                        raise Misuse(f"the function returned {result!r}, which has not run: run it inside the function")
                     await run.finish(result)
         return run.result
 
