@@ -37,6 +37,7 @@ from .workloads.leader_records import LeaderRecords
 from .workloads.lock_extras import Claimants, Extending, Several
 from .workloads.lock_uses import LockUses, ReadersAgain
 from .workloads.locks import Crowd, Lock, LongHolds, ReadWrite, Semaphore
+from .workloads.lost_leaders import LostLeaders
 from .workloads.migrations import Migration
 from .workloads.once import Once, OncePer, QueuedOnce
 from .workloads.partitions import Partitions
@@ -91,6 +92,7 @@ RECIPES: tuple[type[Workload], ...] = (
     GroupHealth,
     Balancing,
     Ring,
+    LostLeaders,
 )
 
 BACKENDS: tuple[type[Backend], ...] = (

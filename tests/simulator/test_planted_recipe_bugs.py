@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from holdfast import aio
 from holdfast.core import barrier, election, eviction, hand_over, held_leases, latch, lease_holder, once, worker_ids
 from holdfast.core.groups.nodes import GroupNodes
 from holdfast.core.groups.roster import Roster
@@ -82,6 +83,22 @@ BUGS = {
     ),
     "an update is not published": Bug(
         "leader-records", "records: outdated", election.Candidacy, "update", "await cells.put(", "("
+    ),
+    "a lost leader's block runs on": Bug(
+        "lost-leaders", "promises: the loss of a leadership cancels", aio.Election, "campaign",
+        "term, cancel_on_lost)", "term, False)",
+    ),
+    "a loss before the block cancels nothing": Bug(
+        "lost-leaders", "promises: the loss of a leadership cancels", LeaseBase, "on_lost",
+        'if self._claim_state.ended == "lost"', "if False",
+    ),
+    "a lost leader gets a bare cancellation": Bug(
+        "lost-leaders", "promises: a cancelled block raises LeaseLost", aio.Lease, "_leave",
+        "await self._raise_loss(error)", "pass",
+    ),
+    "a leader that stops leaves its claim": Bug(
+        "lost-leaders", "promises: the claim of a former leader", ClaimRegistry, "mark_unsure",
+        "self.release_later(claim_state, self.runtime.now())", "pass",
     ),
     "Both returns a lease that has ended": Bug(
         "both", "agreement: ended lease", both, "acquire", " and lease.is_held", ""
