@@ -94,6 +94,7 @@ class Host:
         index: int,
         clock: Clock,
         start_work: Callable[[Host], None] | None = None,
+        runtime: type[SimulatedRuntime] = SimulatedRuntime,
     ) -> None:
         self.environment = environment
         self.plan = environment.plan
@@ -117,6 +118,7 @@ class Host:
         when the process restarts.
         """
         self._start_work = start_work
+        self._new_runtime = runtime
         self._number = 0
 
     # -- processes
@@ -140,7 +142,7 @@ class Host:
         self.held, self.exposed, self.memory = {}, {}, {}
         environment.restarted(self.index)
         engine, link = self.backend.connect(self.index, self.clock, self.random, process, f"{self.name}.{self.starts}")
-        self.runtime = SimulatedRuntime(environment.scheduler, process, self.clock, link, self.random)
+        self.runtime = self._new_runtime(environment.scheduler, process, self.clock, link, self.random)
         self.session = _Session(engine, self.runtime, patience_s=self.plan.patience_s, owner=self.name)
         self.session.turnstiles, self.session.let_go = environment.turnstiles, set()
 

@@ -50,6 +50,7 @@ from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
 from .workloads.store_days import StoreDays, StoreHours
 from .workloads.store_restores import StoreRestores
 from .workloads.stores import Store, StoreList
+from .workloads.threads import Threads
 from .workloads.worker_ids import WorkerIds
 
 
@@ -93,6 +94,7 @@ RECIPES: tuple[type[Workload], ...] = (
     Balancing,
     Ring,
     LostLeaders,
+    Threads,
 )
 
 BACKENDS: tuple[type[Backend], ...] = (

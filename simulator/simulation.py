@@ -73,7 +73,7 @@ class Simulation:
         self.environment = environment = Environment(plan, one_connection=backend.one_connection)
         self.backend = backend(environment)
         self.hosts = [
-            Host(environment, self.backend, index, clock, workload.start)
+            Host(environment, self.backend, index, clock, workload.start, workload.runtime)
             for index, clock in enumerate(environment.host_clocks)
         ]
         environment.hosts = self.hosts

@@ -23,6 +23,7 @@ from ..checks import fault_free
 from ..checks.agreement import Difference, Queues, check_acquired
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
+from ..runtime import SimulatedRuntime
 
 
 class Workload:
@@ -34,6 +35,7 @@ class Workload:
     """
 
     protocol: ClassVar[str]
+    runtime: ClassVar[type[SimulatedRuntime]] = SimulatedRuntime
     fair: ClassVar[bool] = True
     """Whether claims are admitted in the order of their arrival, on an engine that is fair."""
     tasks: ClassVar[tuple[int, ...]] = (1, 2, 3)

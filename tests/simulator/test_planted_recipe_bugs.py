@@ -15,9 +15,11 @@ from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both, extending, several
 from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
+from holdfast.core.origins import Origin
 from holdfast.core.partitions import assignment, loads, preferences
 from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.core.session import Session
+from holdfast.core.statements import WithStatement
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
@@ -118,6 +120,18 @@ BUGS = {
     ),
     "an inner release frees a reentrant lock": Bug(
         "lock-uses", "promises: only the outermost", lease_holder.LeaseHolder, "take_out", "all(", "1 or all("
+    ),
+    "a thread's next job uses the lock of the last": Bug(
+        "threads", "promises: the thread's next job", Origin, "is_callers", "if self._job is None", "if True"
+    ),
+    "all generators of a thread are one holder": Bug(
+        "threads", "promises: another generator", Origin, "is_callers", "self._is_in_other_generator()", "False"
+    ),
+    "a generator loses its lock in another thread": Bug(
+        "threads", "promises: a reentrant lock lets", held_leases.HeldLeases, "_candidates", "*resumed, ", ""
+    ),
+    "a block whose exit is skipped keeps its lock": Bug(
+        "threads", "promises: a lease ends with its block", WithStatement, "on_left", "range(3)", "()"
     ),
     "a lease that Ctrl-C orphans is kept": Bug(
         "lock-uses", "progress", LeaseBase, "_give_up",
