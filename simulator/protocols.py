@@ -39,6 +39,7 @@ from .workloads.lock_uses import LockUses, ReadersAgain
 from .workloads.locks import Crowd, Lock, LongHolds, ReadWrite, Semaphore
 from .workloads.lost_leaders import LostLeaders
 from .workloads.migrations import Migration
+from .workloads.mistakes import Mistakes
 from .workloads.once import Once, OncePer, QueuedOnce
 from .workloads.partitions import Partitions
 from .workloads.rate_limits import RateLimit
@@ -95,6 +96,7 @@ RECIPES: tuple[type[Workload], ...] = (
     Ring,
     LostLeaders,
     Threads,
+    Mistakes,
 )
 
 BACKENDS: tuple[type[Backend], ...] = (

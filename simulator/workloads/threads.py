@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 from collections.abc import Callable, Generator
 from types import FunctionType
 from typing import Any
@@ -70,7 +71,7 @@ class _InterruptedAtExit(holdfast.Lock):
     was_interrupted = False
 
     @sure_exit
-    def __exit__(self, *error: Any) -> None:
+    def __exit__(self, *error: Any) -> None:  # noqa: PYI036
         if not self.was_interrupted:
             self.was_interrupted = True
             raise Interrupted
@@ -155,12 +156,16 @@ class _Use:
                 self._lock.release()
             yield
 
-        with contextlib.closing(rows()) as first:
+        first = rows()
+        try:
             held = next(first)
             self._work(held)
             next(other_rows())
             if self._host.random.random() < 0.5:
                 self._in_other_thread(lambda: list(first))
+        finally:
+            if inspect.getgeneratorstate(first) != inspect.GEN_RUNNING:  # the process was killed in the other thread
+                first.close()
         self._expect_ended(held)
 
     def jobs(self) -> None:

@@ -9,7 +9,18 @@ from typing import Any, NamedTuple
 import pytest
 
 from holdfast import aio
-from holdfast.core import barrier, election, eviction, hand_over, held_leases, latch, lease_holder, once, worker_ids
+from holdfast.core import (
+    barrier,
+    cell,
+    election,
+    eviction,
+    hand_over,
+    held_leases,
+    latch,
+    lease_holder,
+    once,
+    worker_ids,
+)
 from holdfast.core.groups.nodes import GroupNodes
 from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both, extending, several
@@ -17,6 +28,7 @@ from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.origins import Origin
 from holdfast.core.partitions import assignment, loads, preferences
+from holdfast.core.partitions.membership import Membership
 from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.core.session import Session
 from holdfast.core.statements import WithStatement
@@ -162,6 +174,19 @@ BUGS = {
     ),
     "a wait counts as held": Bug(
         "claimants", "promises: held and waiting", QueueChange, "admit", "self._moment.now - entry.entered_at", "0"
+    ),
+    "a mistaken None deletes an entry": Bug(
+        "mistakes", "promises: a mistake is refused", cell, "entry", "if value is None", "if False"
+    ),
+    "a reader is not told why it cannot open a cell": Bug(
+        "mistakes", "promises: a refusal says", cell, "open_cell", "< claim_state.turnstile.capacity", "< 0"
+    ),
+    "a result that is no JSON leaves no record": Bug(
+        "mistakes", "promises: a key whose result", once.KeyRun, "finish", "await self._record(write)",
+        "wrong or await self._record(write)",
+    ),
+    "two live members have one name": Bug(
+        "mistakes", "promises: a member that clashes", Membership, "check_name_is_free", "if not former", "if True"
     ),
     "a put skips the changes of entries": Bug(
         "cell-entries", "promises: a holder reads", MemoryEngine, "put", ", changes)", ", changes[:1])"
