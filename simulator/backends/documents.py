@@ -42,7 +42,7 @@ CONSTANTS: Choices = {
     f"engines.document.{name}": values
     for name, values in {
         "anchors.READS_FOR": (1,),
-        "blocking_inbox.ATTEMPTS": (2,),
+        "blocking_inbox.SWEPT": (1,),
         "cells.CELLS_KEPT": (1,),
         "cells.CELL_KNOWN_S": (0.0, 100.0),
         "contents.RECENT": (1, 2),

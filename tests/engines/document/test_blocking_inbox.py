@@ -1,4 +1,4 @@
-"""Inboxes that nobody hears do not stay in the store."""
+"""Senders give up in time, and inboxes that nobody hears do not stay in the store."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import holdfast
 from holdfast._transport.operations import run
 from holdfast.engines.document import blocking_inbox
 from holdfast.engines.document.links import call_store
+from holdfast.engines.document.requests import Deadline
 from holdfast.engines.document.steps import Call
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
@@ -20,9 +21,21 @@ def ring(store: MemoryStore, inbox: str, wall: float) -> None:
         return (yield Call(method, args, 1))
 
     run(
-        blocking_inbox.send(ask, lambda: "id", wall, inbox, [Signal(WANTED, "claim")]),
+        blocking_inbox.send(ask, Deadline(time.monotonic, 60), lambda: "id", wall, inbox, [Signal(WANTED, "claim")]),
         lambda call: call_store(store, call),
     )
+
+
+def test_a_sender_that_never_gets_its_write_in_stops_at_its_deadline() -> None:
+    asked: list[str] = []
+
+    def refuse(method: str, *_: object):  # type: ignore[no-untyped-def]
+        asked.append(method)
+        yield from ()
+
+    until = Deadline(lambda: len(asked), 40)
+    assert list(blocking_inbox.send(refuse, until, lambda: "id", 0.0, "other", [Signal(WANTED, "claim")])) == []
+    assert asked.count("write") == 21
 
 
 def test_a_holder_that_never_listened_deletes_its_inbox_when_it_is_closed() -> None:

@@ -12,11 +12,9 @@ from collections.abc import Callable, Sequence
 from ...errors import HoldfastError
 from ...model import Signal
 from .names import inbox_key
+from .requests import Deadline
 from .steps import Ask, Call, Steps
 from .store import Document
-
-ATTEMPTS = 8
-"""How often a client tries to write to an inbox that others write to as well."""
 
 UNHEARD_S = 60.0
 """The age at which anybody may delete an inbox, and the time between two sweeps. A wrong clock costs only a signal."""
@@ -25,13 +23,18 @@ SWEPT = 16
 """How many inboxes one sweep reads at most."""
 
 
-def send(ask: Ask, new_id: Callable[[], str], wall: float, inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Append ``signals`` to a client's inbox. Errors are ignored, because clients also poll."""
+def send(
+    ask: Ask, until: Deadline, new_id: Callable[[], str], wall: float, inbox: str, signals: Sequence[Signal]
+) -> Steps[None]:
+    """Append ``signals`` to a client's inbox. Errors are ignored, because clients also poll.
+
+    Only the deadline limits the attempts, since each of many senders may have to let all others go first.
+    """
     key, lines = inbox_key(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
     earlier, version, date = "", None, wall
     with contextlib.suppress(HoldfastError):
-        for _ in range(ATTEMPTS):
-            if (yield from ask("write", key, f"{new_id()} {date:.0f}\n{earlier}{lines}", version)) is not None:
+        while (yield from ask("write", key, f"{new_id()} {date:.0f}\n{earlier}{lines}", version)) is None:
+            if until.left_s <= 0:
                 return
             found: Document | None = yield from ask("read", key)
             if found is None:

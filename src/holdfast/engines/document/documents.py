@@ -204,4 +204,4 @@ class Documents:
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):
             theirs = [one for to, one in signals if to == inbox]
             ask = functools.partial(self.ask, until)
-            yield from send(ask, self._environment.new_id, self._environment.wall(), inbox, theirs)
+            yield from send(ask, until, self._environment.new_id, self._environment.wall(), inbox, theirs)
