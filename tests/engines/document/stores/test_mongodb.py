@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from tests.support.waiting import hand_over
 
 pymongo = pytest.importorskip("pymongo")
 stores = pytest.importorskip("holdfast.engines.document.stores.mongodb")
+watches = pytest.importorskip("holdfast.engines.document.stores.mongodb_watch")
 servers = pytest.importorskip("holdfast.lab.servers.mongodb")
 
 pytestmark = pytest.mark.live
@@ -124,3 +126,21 @@ def test_a_watch_reports_a_write_that_was_not_yet_on_disk_when_it_began(mongodb_
                 hasty.insert_one({"_id": key, "text": "{}", "version": "1"})
                 watch.follow(key)
                 eventually(lambda key=key: key in reported)
+
+
+def test_a_watch_ends_its_stream_once_however_many_waits_begin_meanwhile() -> None:
+    """Each request to end it takes a thread, and a connection that the pool then keeps."""
+    documents, reads, ended = mock.MagicMock(), threading.Event(), threading.Event()
+    documents.database.client.options.pool_options.max_pool_size = 100
+    documents.aggregate.return_value.try_next.side_effect = lambda: reads.set() or (ended.wait(60) and None)
+    watch = watches.MongoWatch(lambda: documents, lambda key, found: None)
+    watch.follow("first")
+    try:
+        assert reads.wait(60)
+        with mock.patch.object(watches, "threading") as threads:
+            for key in map(str, range(20)):
+                watch.follow(key)
+        assert threads.Thread.call_count == 1
+    finally:
+        watch.close()
+        ended.set()

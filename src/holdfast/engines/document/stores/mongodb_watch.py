@@ -50,6 +50,7 @@ class MongoWatch(DocumentWatch):
         self._followed: set[str] = set()
         self._cursor_id = 0
         """The id of the open stream, or 0."""
+        self._interrupted_id = 0
         self._polls_until = -NEVER_S
         self._has_warned = False
         self._wake: ThreadQueue[None] = ThreadQueue()
@@ -62,8 +63,9 @@ class MongoWatch(DocumentWatch):
             self._thread = threading.Thread(target=self._run, name="holdfast-mongodb", daemon=True)
             self._thread.start()
         self._wake.put(None)
-        if self._cursor_id:
-            threading.Thread(target=self._interrupt, args=(self._cursor_id,), daemon=True).start()
+        if (cursor_id := self._cursor_id) not in (0, self._interrupted_id):  # the next stream has all keys
+            self._interrupted_id = cursor_id
+            threading.Thread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
 
     def unfollow(self, key: str) -> None:
         self._followed.discard(key)
