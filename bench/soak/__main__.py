@@ -9,13 +9,17 @@ import argparse
 import itertools
 import json
 import sys
+import threading
 import time
-from collections.abc import Mapping
+import traceback
+from collections.abc import Collection, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
-from holdfast.lab.servers import NotInstalled
+from holdfast.lab.servers import NotInstalled, aws
 
 from ..common import machine
+from .client import end_clients
 from .measure import Soaked, soak
 from .page import document, table
 from .sites import STORES, serving
@@ -40,34 +44,36 @@ HELD: Mapping[str, int] = {
 }
 """For each engine, how many locks the soak test holds at once, unless --held is given."""
 
-COUNTS: Mapping[str, int] = {
-    "names": 3_000,
-    "aio-names": 3_000,
-    "timeouts": 3_000,
-    "cancellations": 3_000,
-    "clients": 300,
-}
-"""How many operations each workload of the soak test performs, unless --count is given."""
+COUNT = 3_000
+"""How many operations a workload performs, unless one of the following applies or --count is given."""
 
-CYCLE: Mapping[str, int] = dict.fromkeys(("zookeeper", "etcd", *STORES), 3 * 4096)
-"""For these engines, the number of lock names in a soak test is rounded up to a multiple of this value.
+STORE_COUNT = 900
+"""The same on a document store, whose operations cost far more. One leaked block for each is still beyond `LIMITS`."""
 
-Their clients cache up to 4,096 lock names and then start over. The test compares memory usage after a third of the
-names and after all of them. The rounding makes the cache equally full at both points.
-"""
+CLIENTS, STORE_CLIENTS = 300, 90
+"""How many clients the workload "clients" opens. One entry or descriptor left by each is beyond `LIMITS`."""
 
 
-def count_of(engine: str, part: str, held: int | None, count: int | None) -> int:
-    """Return how many operations the soak test's workload ``part`` should perform on the lock ``engine``.
-
-    For the workload "held", this is the number of locks to hold, and ``held`` overrides the default. For all others,
-    ``count`` overrides it. The result may be rounded up, as `CYCLE` explains.
-    """
+def count_of(engine: str, part: str, held: int | None = None, count: int | None = None) -> int:
+    """Return how many locks the workload "held" holds, or how many operations another one performs."""
     if part == "held":
         return held or HELD[engine]
-    wanted = count or COUNTS[part]
-    cycle = CYCLE.get(engine, 1) if PARTS[part].names else 1
-    return -(-wanted // cycle) * cycle
+    if part == "clients":
+        return count or (STORE_CLIENTS if engine in STORES else CLIENTS)
+    return count or (STORE_COUNT if engine in STORES else COUNT)
+
+
+def _finished(runs: Collection[Future[Soaked]], interrupted: threading.Event) -> set[Future[Soaked]]:
+    """Wait for the runs, and return those that were finished before any Ctrl-C, which stops the others."""
+    try:
+        return wait(runs).done
+    except KeyboardInterrupt:
+        interrupted.set()
+        finished = {one for one in runs if one.done()}
+        running = [one for one in runs if not one.cancel()]
+        while wait(running, 0.1).not_done:
+            end_clients()
+        return finished
 
 
 def main() -> int:
@@ -81,36 +87,50 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=2.0, help="to hold the locks on each engine (2)")
     parser.add_argument("--held", type=int, help="locks of 15 s to hold on each engine (some thousands)")
     parser.add_argument("--count", type=int, help="operations of each other part (some thousands)")
+    parser.add_argument("--jobs", type=int, default=3, help="parts to run side by side, each on its own server (3)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to this file, too")
     given = parser.parse_args()
-    if given.minutes <= 0 or min(given.held or 4, given.count or 3) < 3:
-        parser.error("--minutes is above 0, --held and --count are 3 or more")
+    if min(given.minutes, given.jobs) <= 0 or min(given.held or 4, given.count or 3) < 3:
+        parser.error("--minutes and --jobs are above 0, --held and --count are 3 or more")
     began = time.monotonic()
 
     def say(line: str) -> None:
         print(f"  {time.monotonic() - began:5.0f} s  {line}", file=sys.stderr, flush=True)
 
-    results: dict[tuple[str, str], Soaked] = {}
-    left_out: list[str] = []
-    for engine, part in itertools.product(given.engine or HELD, given.part or PARTS):
+    interrupted = threading.Event()
+
+    def run(engine: str, part: str) -> Soaked:
         count = count_of(engine, part, given.held, given.count)
         say(f"{engine}: {part}, {count:,}")
-        try:
-            with serving(engine) as site:
-                found = soak(site, PARTS[part], count, hold_s=60 * given.minutes, patience_s=PATIENCE_S)
-        except NotInstalled as missing:
-            left_out.append(f"left out: {engine}, {part}: {missing}")
-        except KeyboardInterrupt:
-            left_out.append(f"interrupted at {engine}, {part}; left out: all that comes after")
-            break
+        with serving(engine) as site:
+            found = soak(site, PARTS[part], count, hold_s=60 * given.minutes, patience_s=PATIENCE_S)
+        for problem in () if interrupted.is_set() else found.problems:
+            say(f"FAILED {engine}, {part}: {problem}")
+        return found
+
+    with aws.local_credentials(), ThreadPoolExecutor(given.jobs) as threads:
+        pairs = itertools.product(dict.fromkeys(given.engine or HELD), dict.fromkeys(given.part or PARTS))
+        runs = {pair: threads.submit(run, *pair) for pair in pairs}
+        finished = _finished(runs.values(), interrupted)
+    results: dict[tuple[str, str], Soaked] = {}
+    left_out: list[str] = []
+    broken = False
+    for (engine, part), one in runs.items():
+        if one not in finished:
+            continue
+        if (error := one.exception()) is None:
+            results[engine, part] = one.result()
+        elif isinstance(error, NotInstalled):
+            left_out.append(f"left out: {engine}, {part}: {error}")
         else:
-            results[engine, part] = found
-            for problem in found.problems:
-                say(f"FAILED: {problem}")
+            broken = True
+            left_out.append(f"FAILED {engine}, {part}: {''.join(traceback.format_exception(error))}")
+    if len(finished) < len(runs):
+        left_out.append(f"interrupted; left out: {len(runs) - len(finished)} of {len(runs)} parts")
     print("\n".join([machine(), "", table(results), *left_out]))
     if given.json:
         given.json.write_text(json.dumps(document(results), indent=1) + "\n")
-    return int(any(one.problems for one in results.values()) or not results)
+    return int(broken or any(one.problems for one in results.values()) or not results)
 
 
 if __name__ == "__main__":

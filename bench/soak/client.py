@@ -11,6 +11,7 @@ import multiprocessing
 import os
 import signal
 import sys
+import threading
 import time
 import traceback
 from collections import Counter
@@ -20,16 +21,22 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 from holdfast.engines import engine_for
+from holdfast.engines.document.sweeper import Sweeper
 from holdfast.engines.memory import MemoryEngine
 
-from .limits import Stored
+from .limits import SHRUNK, Stored
 from .work import Work
 
-STEP = 500
+STEP = 128
 """How many operations the test's child process is asked to perform in one batch."""
 
 STUCK_S = 120.0
 """How many seconds to wait for an answer from the test's child process before considering it stuck."""
+
+PROCESS_NAME = "soak-client"
+
+_processes = threading.Lock()
+"""Guards all use of processes: when `multiprocessing` starts one, it polls those of the other threads too."""
 
 
 class Failed(Exception):
@@ -57,8 +64,9 @@ class Client:
     def __init__(self, work: type[Work], url: str) -> None:
         context = multiprocessing.get_context("spawn")
         self._pipe, theirs = context.Pipe()
-        self._process = context.Process(target=_serve, args=(theirs, work, url), daemon=True)
-        self._process.start()
+        self._process = context.Process(target=_serve, args=(theirs, work, url), name=PROCESS_NAME, daemon=True)
+        with _processes:
+            self._process.start()
         theirs.close()
 
     def __enter__(self) -> Self:
@@ -68,12 +76,15 @@ class Client:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._pipe.close()
-        self._process.terminate()
-        self._process.join(5)
-        if self._process.is_alive():
+        with _processes:
             self._process.kill()
             self._process.join()
-        self._process.close()
+            self._process.close()
+
+    def idle(self, seconds: float) -> None:
+        """Leave the process alone for ``seconds``. Raises `Failed` as soon as it dies."""
+        if self._pipe.poll(seconds):
+            raise Failed("the client's process ended")
 
     def do(self, numbers: range, until: float = float("inf")) -> int:
         """Have the child process run one operation of its workload for each number in
@@ -132,6 +143,14 @@ class Client:
         return "the stacks of its threads are printed above"
 
 
+def end_clients() -> None:
+    """Kill the process of every `Client`, so that the threads that use them stop."""
+    with _processes:
+        for process in multiprocessing.active_children():
+            if process.name == PROCESS_NAME:
+                process.kill()
+
+
 def _serve(pipe: Connection, kind: type[Work], url: str) -> None:
     """Run the child process of a soak test: execute the parent's commands from ``pipe`` until the pipe is closed.
 
@@ -143,6 +162,7 @@ def _serve(pipe: Connection, kind: type[Work], url: str) -> None:
         faulthandler.register(signal.SIGUSR1, file=sys.__stderr__ or 2)
     # Silence holdfast's logger, which would otherwise print a message for every lost lock.
     logging.getLogger("holdfast").setLevel(logging.CRITICAL)
+    _shrink(url)
     work: Work | None = None
     with contextlib.suppress(EOFError, ConnectionError):
         while True:
@@ -167,22 +187,35 @@ def _serve(pipe: Connection, kind: type[Work], url: str) -> None:
             pipe.send(answer)
 
 
+def _shrink(url: str) -> None:
+    """Lower the bounds in `SHRUNK`, for the engine at ``url``."""
+    engine_for(url)  # imports its modules
+    for name, bounds in SHRUNK.items():
+        if module := sys.modules.get(f"holdfast.engines.{name}"):
+            vars(module).update(bounds)
+
+
 def _own(url: str) -> Own:
     """Measure this process's memory, open file descriptors and threads.
 
     If ``url`` names the in-memory engine, also count the entries that it stores.
     """
     stored = _memory(url) if url.startswith("memory:") else None
+    listed = 0
     for one in gc.get_objects():
         # A cache of a fixed size is no leak. Empty it, so that it does not count as growth while it fills.
         if type(one) is functools._lru_cache_wrapper and one.cache_parameters()["maxsize"] is not None:
             one.cache_clear()
+        elif type(one) is Sweeper:
+            listed += len(one._keys or ())  # at most two pages of a listing, until the sweep is over
+    # Python's own cache of attributes keeps up to 4,096 of their names.
+    getattr(sys, "_clear_internal_caches" if sys.version_info >= (3, 13) else "_clear_type_cache")()
     gc.collect()
     process = Path("/proc/self")
     memory = next(line for line in (process / "status").read_text().splitlines() if line.startswith("VmRSS"))
     return Own(
         memory_mb=int(memory.split()[1]) / 1024,
-        objects=sys.getallocatedblocks(),
+        objects=sys.getallocatedblocks() - listed,
         descriptors=len(list((process / "fd").iterdir())),
         threads=len(list((process / "task").iterdir())),
         stored=stored,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import json
 from collections.abc import Iterator, Sequence
@@ -31,20 +30,20 @@ class DocumentSite(Site):
     def __init__(self, url: str, servers: Sequence[ServerProcess] = ()) -> None:
         super().__init__(url, servers)
         self._visits = itertools.count()
+        engine: Any = resolve(url, "", "process")
+        self._store: DocumentStore = engine.store
 
     def stored(self) -> Stored:
-        with self._store() as store:
-            keys = list(_keys(store, ""))
+        keys = list(_keys(self._store, ""))
         queues = sum(key.startswith("queue.") for key in keys)
         return Stored(len(keys) - queues, queues, REST_WITHOUT_CLOCK_S if queues else 0.0)
 
     def age(self) -> bool:
-        with self._store() as store:
-            for key in _keys(store, "queue."):
-                found = store.read(key, TIMEOUT_S)
-                if found is not None and "claims" not in (fields := json.loads(found.text)):
-                    fields["token"] = max(0, fields["token"] - int(AGE_S * 1e6))
-                    store.write(key, json.dumps(fields), found.version, TIMEOUT_S)
+        for key in _keys(self._store, "queue."):
+            found = self._store.read(key, TIMEOUT_S)
+            if found is not None and "claims" not in (fields := json.loads(found.text)):
+                fields["token"] = max(0, fields["token"] - int(AGE_S * 1e6))
+                self._store.write(key, json.dumps(fields), found.version, TIMEOUT_S)
         return True
 
     def visit(self) -> None:
@@ -53,14 +52,12 @@ class DocumentSite(Site):
 
     def memory_mb(self) -> float:
         """Return the size of the documents. The memory of these servers mostly shows their caches."""
-        with self._store() as store:
-            keys = list(_keys(store, ""))
-            some = [store.read(key, TIMEOUT_S) for key in keys[:: 1 + len(keys) // 20]]
+        keys = list(_keys(self._store, ""))
+        some = [self._store.read(key, TIMEOUT_S) for key in keys[:: 1 + len(keys) // 20]]
         return sum(len(one.text) for one in some if one) * len(keys) / max(1, len(some)) / 1e6
 
-    def _store(self) -> contextlib.closing[DocumentStore]:
-        engine: Any = resolve(self.url, "", "process")
-        return contextlib.closing(engine.store)
+    def close(self) -> None:
+        self._store.close()
 
 
 def _keys(store: DocumentStore, prefix: str) -> Iterator[str]:

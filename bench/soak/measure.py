@@ -24,6 +24,13 @@ REMOVED_S = 240.0
 The wait starts when the test has backdated the entries.
 """
 
+REUSED = 64
+"""How many names the client uses again in each round of that wait.
+
+In a document store, each release deletes one old queue. A closing client sweeps only for a second, which on a busy
+machine is over after the listing.
+"""
+
 LEASE_S = 15.0
 RENEWAL_S = LEASE_S / 3
 """The time between two renewals of a lease with the default length."""
@@ -131,7 +138,7 @@ class Soak:
             found = list(grown(before, now, operations, expiring=self.expiring, fields=fields))
             if not found or time.monotonic() >= until:
                 break
-            time.sleep(pause_s := 2 * pause_s)
+            self.client.idle(pause_s := 2 * pause_s)
         self.figures.append(now)
         for one in found:
             self.problems.setdefault(one.limit.what, when + str(one))
@@ -143,7 +150,7 @@ class Soak:
         """
         warm_up = count // 3
         self.operations += self.client.do(range(warm_up))
-        time.sleep(min(SETTLE_S, self.patience_s))
+        self.client.idle(min(SETTLE_S, self.patience_s))
         self.figures.append(self.resources())
         self.operations += self.client.do(range(warm_up, count))
         self.compare(self.figures[-1], count - warm_up)
@@ -162,10 +169,9 @@ class Soak:
                     f"{left:,} of {before:,} old entries were not removed, though clients are working"
                 )
                 return
-            time.sleep(1)
-            # Keep the client active with a lock name that it has used before. Cleanup must work
-            # even if no new names appear.
-            self.client.do(range(1))
+            self.client.idle(1)
+            # Cleanup must work even if no new names appear.
+            self.client.do(range(min(REUSED, 1 + self.operations // 10)))
             self.site.visit()
 
     def hold(self, count: int, seconds: float) -> None:
@@ -200,7 +206,7 @@ class Soak:
         that client and server use.
         """
         before, began = self.spent(), time.monotonic()
-        time.sleep(seconds)
+        self.client.idle(seconds)
         cpu, elapsed_s = self.spent().since(before), time.monotonic() - began
         self.kept.append(Kept(self.operations - self.client.lost(), elapsed_s, cpu))
 

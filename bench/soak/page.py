@@ -65,7 +65,7 @@ def _kept(results: Results) -> Sequence[str]:
 def _problems(results: Results) -> Sequence[str]:
     return [
         f"FAILED {engine}, {part}: {problem}" for (engine, part), one in results.items() for problem in one.problems
-    ] or ["Nothing grew that should not, and no lock was lost."]
+    ] or ["In these parts, nothing grew that should not, and no lock was lost."]
 
 
 def document(results: Results) -> list[dict[str, Any]]:

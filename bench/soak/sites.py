@@ -202,12 +202,13 @@ def serving(name: str) -> Iterator[Site]:
                 yield QuorumSite(nodes.url, nodes.servers)
         elif name in STORES:
             # The client's process inherits these settings, so that boto3 uses dummy keys and asks nobody for others.
-            for variable in [variable for variable in os.environ if variable.startswith("AWS_")]:
+            # They are never taken away, since another thread may be starting a client.
+            for variable in [one for one in os.environ if one.startswith("AWS_") and one not in aws.ENVIRONMENT]:
                 del os.environ[variable]
             os.environ.update(aws.ENVIRONMENT)
             kind = getattr(importlib.import_module(f"holdfast.lab.servers.{name}"), STORES[name])
-            with kind(folder) as server:
-                yield DocumentSite(server.new_url(), [server])
+            with kind(folder) as server, contextlib.closing(DocumentSite(server.new_url(), [server])) as documents:
+                yield documents
         else:
             kind, site = SERVERS[name]
             with kind(folder) as server:

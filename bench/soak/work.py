@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import queue
 import threading
 from collections.abc import Mapping
 
 import holdfast
 from holdfast import aio
-from holdfast.errors import AcquireTimeout, HoldfastError
+from holdfast.errors import AcquireTimeout, HoldfastError, Unavailable
 from holdfast.hooks import Event
 from holdfast.sync import Lease
+
+from .limits import UNANSWERED
 
 AT_ONCE = 32
 """How many asyncio tasks the cancellation workload starts at once. They all request a busy
@@ -150,11 +151,19 @@ class Timeouts(Work):
         super().__init__(url)
         self.holder, self.waiter = holdfast.connect(url), holdfast.connect(url)
         self.held = self.holder.lock("taken").acquire()
+        self.unanswered = 0
 
     def do(self, numbers: range) -> None:
         for number in numbers:
-            with contextlib.suppress(AcquireTimeout):
+            try:
                 self.waiter.lock("taken").acquire(timeout_s=0.001 * (number % 10))
+            except AcquireTimeout:
+                continue
+            except Unavailable:
+                self.unanswered += 1
+                if self.unanswered > 5 + UNANSWERED * number:
+                    raise
+            else:
                 raise AssertionError("a lock was taken twice")
 
     def lost(self) -> int:

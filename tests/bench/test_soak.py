@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
+import threading
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from bench.soak import __main__ as command
-from bench.soak.limits import Figures, grown
-from bench.soak.measure import LEASE_S, soak
+from bench.soak.limits import SHRUNK, Figures, grown
+from bench.soak.measure import LEASE_S, Cpu, Soaked, soak
 from bench.soak.sites import serving
-from bench.soak.work import PARTS, Work
+from bench.soak.work import PARTS, Timeouts, Work
+from holdfast.errors import Unavailable
 from tests.support import soak_works
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="the soak reads /proc")]
@@ -75,3 +79,45 @@ def test_a_little_growth_is_none_and_more_is_named_for_each_figure() -> None:
         (one,) = grown(CALM, CALM._replace(**{field: getattr(CALM, field) + more}), 1000)
         assert one.after - one.before == more
     assert not list(grown(CALM, CALM._replace(expiring=1010), 1000, expiring=1.0))
+
+
+@pytest.mark.parametrize("engine", ["redis", "s3"])
+def test_the_default_counts_show_one_thing_left_by_each_operation(engine: str) -> None:
+    for part in PARTS.keys() - {"held"}:
+        compared = command.count_of(engine, part) * 2 // 3
+        for field in ("descriptors", "threads", "lasting", "expiring", *["objects"] * (part != "clients")):
+            assert list(grown(CALM, CALM._replace(**{field: getattr(CALM, field) + compared}), compared)), (part, field)
+
+
+@pytest.mark.parametrize("name", SHRUNK)
+def test_each_lowered_bound_exists(name: str) -> None:
+    assert SHRUNK[name].keys() <= vars(pytest.importorskip(f"holdfast.engines.{name}")).keys()
+
+
+def test_a_few_short_waits_may_get_no_answer_but_not_all() -> None:
+    with contextlib.closing(Timeouts("memory://unanswered")) as work, mock.patch.object(work, "waiter") as waiter:
+        waiter.lock.return_value.acquire.side_effect = Unavailable("too slow")
+        work.do(range(3))
+        with pytest.raises(Unavailable):
+            work.do(range(3, 20))
+
+
+def test_parts_run_side_by_side_and_a_server_that_does_not_start_fails_only_its_own(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    together = threading.Barrier(2, timeout=60)
+
+    def start(engine: str) -> contextlib.nullcontext[None]:
+        together.wait()
+        if engine == "redis":
+            raise RuntimeError("it did not start")
+        return contextlib.nullcontext()
+
+    monkeypatch.setattr(command, "serving", start)
+    monkeypatch.setattr(command, "soak", lambda *_, **__: Soaked(3, 1.0, Cpu(0, 0), (CALM,), ()))
+    monkeypatch.setattr(sys, "argv", ["soak", "--engine=redis", "--engine=etcd", "--part=names", "--jobs=2"])
+    assert command.main() == 1
+    lines = capsys.readouterr().out.splitlines()
+    assert any(line.startswith("etcd") and line.endswith("ok") for line in lines)
+    assert any(line.startswith("FAILED redis, names") for line in lines)
+    assert "RuntimeError: it did not start" in lines
