@@ -95,7 +95,7 @@ def main() -> int:
     began = time.monotonic()
 
     def say(line: str) -> None:
-        print(f"  {time.monotonic() - began:5.0f} s  {line}", file=sys.stderr, flush=True)
+        sys.stderr.write(f"  {time.monotonic() - began:5.0f} s  {line}\n")
 
     interrupted = threading.Event()
 

@@ -206,6 +206,8 @@ class Cancellations(OnLoop):
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+        # A document store's client keeps the queue as it last read it, which may have been full or empty.
+        await client.lock("busy").waiters()
 
     def lost(self) -> int:
         return int(not self.held.is_held)
