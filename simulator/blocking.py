@@ -15,7 +15,7 @@ WAITS = ("call", "call_many", "listen", "watch", "unwatch", "sleep", "wait_signa
 """The methods of a runtime that wait."""
 
 
-class _Thread(greenlet):
+class _Thread(greenlet):  # type: ignore[misc]
     """A thread of the application. It has a stack and a context of its own."""
 
 

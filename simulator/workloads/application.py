@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, ClassVar, Self
 
 from holdfast import aio, hooks
+from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.sticky import StickyBase
 from holdfast.core.session import Session
 from holdfast.errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable
@@ -158,7 +159,7 @@ class Attempt(_Step):
         return self.acquired and not self.error
 
     @contextlib.contextmanager
-    def holding(self, lease: aio.Lease, *, token: bool = True) -> Generator[Held]:
+    def holding(self, lease: LeaseBase, *, token: bool = True) -> Generator[Held]:
         """Record that the block relies on ``lease``, which has just been acquired."""
         self.acquired = True
         is_sticky = isinstance(lease, StickyBase)  # its uses share one token

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+from typing import get_args
 
 from holdfast.aio.election import Leadership
 from holdfast.contract import Capabilities
+from holdfast.core.election import OnUnsure
 from holdfast.errors import HoldfastError, LeaseLost
 
 from ..host import Host, Interrupted
@@ -33,7 +35,7 @@ class LostLeaders(Application):
         return engine.cells
 
     async def round(self, host: Host) -> bool:
-        on_unsure = host.random.choice(("stop", "keep_until_deadline"))
+        on_unsure: OnUnsure = host.random.choice(get_args(OnUnsure))
         election = SimulatedClient(host).election("x", host.ttl_s(), on_unsure)
         cancels = host.random.random() < 0.85
         with Attempt(host, "election:x") as attempt:

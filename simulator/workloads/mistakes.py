@@ -118,7 +118,7 @@ class _Program:
 
     async def _pass_bad_arguments(self, lease: aio.Lease, cell: Any) -> None:
         host, hf = self._host, self._hf
-        calls = {
+        calls: dict[str, Callable[[Any], object]] = {
             **BAD_ARGUMENTS,
             "extend() takes": lambda _: lease.extend(-1),
             "is not a lease": lambda hf: hf.cell("x").open(hf.lock("x")),
