@@ -42,7 +42,7 @@ def again() -> str:
 def worker() -> Iterator[None]:
     root = logging.getLogger()
     level = root.level
-    with start_worker(app, pool="solo", perform_ping_check=False, shutdown_timeout=60):
+    with start_worker(app, pool="solo", queues=["once"], perform_ping_check=False, shutdown_timeout=60):
         root.setLevel(level)
         yield
 

@@ -99,7 +99,7 @@ def test_type_checkers_see_the_types(built: Built, tmp_path: Path) -> None:
         "    lease.tokken\n"
     )
     said = run(sys.executable, "-m", "mypy", "--python-executable", built.python, script, ends=1, cwd=tmp_path)
-    assert 'Revealed type is "int"' in said
+    assert 'Revealed type is "int"' in said.replace("builtins.", "")
     assert '"Lease" has no attribute "tokken"' in said
     assert "Found 1 error" in said
 

@@ -20,6 +20,7 @@ class Shop:
         self.url = url
         self.app = Celery("shop", broker=url, backend=url)
         self.started: list[subprocess.Popen[bytes]] = []
+        self.results: list[Any] = []
 
     def start(self, log: str, *arguments: str) -> subprocess.Popen[bytes]:
         command = [sys.executable, "-W", "ignore", "-m", "celery", "-A", "shop", *arguments, "--loglevel", "info"]
@@ -33,7 +34,8 @@ class Shop:
         return (self.folder / log).read_text()
 
     def send(self, task: str, *arguments: Any, **options: Any) -> Any:
-        return self.app.send_task(f"shop.{task}", arguments, **options)
+        self.results.append(self.app.send_task(f"shop.{task}", arguments, **options))
+        return self.results[-1]
 
     def close(self) -> None:
         for process in self.started:
@@ -44,4 +46,6 @@ class Shop:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
+        for result in self.results:
+            result.backend = None  # or its finalizer calls the stopped broker, for 20 s, in the midst of a later test
         self.app.close()

@@ -30,7 +30,7 @@ from tests.support.blocking import connect
 
 OLDER = Path(__file__).parents[1] / "releases" / "2dcd869.zip"
 """An older release. ``launcher=OLDER_RELEASE`` makes a peer of it."""
-OLDER_RELEASE = ("env", f"PYTHONPATH={OLDER}")
+OLDER_RELEASE = ("env", f"PYTHONPATH={OLDER}", "PSYCOPG_IMPL=python")  # it fails on the binary of psycopg 3.2.6
 FIRST_RELEASE = ("env", f"PYTHONPATH={OLDER.parent / '0bcefb6.zip'}")
 """The same for the state that counts as the first release."""
 

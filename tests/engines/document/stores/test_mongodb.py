@@ -67,7 +67,7 @@ def test_a_watch_polls_if_its_stream_is_refused_or_would_take_the_only_connectio
     refusal = pymongo.errors.OperationFailure("not authorized", 13)
     with (
         mock.patch("holdfast.engines.document.stores.mongodb_watch.REFUSED_S", 1e6),
-        mock.patch.object(pymongo.collection.Collection, "aggregate", side_effect=refusal) as aggregate,
+        mock.patch("pymongo.collection.Collection.aggregate", side_effect=refusal) as aggregate,
         contextlib.closing(stores.MongoStore(mongodb_url + option)) as store,
         contextlib.closing(store.watch(lambda _, found: reported.append(found and found.text))) as watch,
     ):
