@@ -6,12 +6,11 @@ set -eu
 
 mkdir -p "$1"
 root=$(cd "$1" && pwd)
-machine=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
 
 say() { echo "holdfast: $*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
 
-# install METHOD NAME ARGUMENT: install one server into $root/NAME. METHOD is one of the four functions below. If it
+# install METHOD NAME ARGUMENT: install one server into $root/NAME. METHOD is one of the three functions below. If it
 # fails, remove the incomplete folder and add NAME to $failed.
 install() {
     how=$1 name=$2
@@ -44,21 +43,26 @@ END
         org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies && mv "$1/jars" "$1/bin"
 }
 
-release() { # release FOLDER VERSION: download an official release of etcd
-    name=etcd-v$2-linux-$machine
-    mkdir -p "$1"
-    curl --fail --silent --show-error --location --output "$1/archive" \
-        "https://github.com/etcd-io/etcd/releases/download/v$2/$name.tar.gz" &&
-        tar -xzf "$1/archive" -C "$1" && mv "$1/$name" "$1/bin"
+module() { # module FOLDER VERSION: build etcd from its Go module, since conda-forge has only 3.4
+    conda "$1/go" go-nocgo || return
+    cat >"$1/main.go" <<END
+package main
+
+import (
+	"os"
+
+	"go.etcd.io/etcd/server/v3/etcdmain"
+)
+
+func main() { etcdmain.Main(os.Args) }
+END
+    (
+        cd "$1" && export PATH="$1/go/bin:$PATH" CGO_ENABLED=0 && unset GOROOT
+        go mod init local && go get "go.etcd.io/etcd/server/v3/etcdmain@v$2" && go build -o bin/etcd main.go
+    )
 }
 
-source() { # source FOLDER VERSION: build Redis from source
-    git clone --quiet --depth 1 --branch "$2" https://github.com/redis/redis "$1" &&
-        make -C "$1/src" MALLOC=libc OPTIMIZATION=-O1 redis-server redis-sentinel &&
-        mkdir "$1/bin" && cp "$1/src/redis-server" "$1/src/redis-sentinel" "$1/bin"
-}
-
-for program in micromamba mvn curl git make; do
+for program in micromamba mvn; do
     has "$program" || missing="${missing:-} $program"
 done
 if [ -n "${missing:-}" ]; then
@@ -69,11 +73,11 @@ install conda newest/postgres postgresql
 install conda newest/mysql mysql-server
 install conda newest/redis redis-server
 install conda valkey/redis valkey-server
-install release newest/etcd 3.6.5
+install module newest/etcd 3.7.5
 install maven newest/zookeeper 3.9.6
 install conda oldest/postgres postgresql=12
 install conda oldest/mysql mysql-server=8.0.19
-install source oldest/redis 5.0.14
+install conda oldest/redis redis-server=6.2
 install conda oldest/etcd etcd=3.4
 install maven oldest/zookeeper 3.5.3-beta
 [ -z "${failed:-}" ] || { say "could not be installed (see above):$failed"; exit 1; }
