@@ -51,7 +51,10 @@ class StaleToken(HoldfastError):
 
 
 class Unavailable(HoldfastError, ConnectionError):
-    """The server or database could not be reached, or refused to serve. The request was not executed."""
+    """The server or database could not be reached, or refused to serve.
+
+    No lock was acquired, and no value written. If a request for a lock did arrive, it is withdrawn or expires.
+    """
 
 
 class OutcomeUnknown(HoldfastError, ConnectionError):

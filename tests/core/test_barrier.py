@@ -70,7 +70,7 @@ async def test_parties_beyond_the_number_wait_for_the_next_round(hf: Any) -> Non
 async def test_a_party_that_timed_out_or_was_cancelled_does_not_count(hf: Any) -> None:
     first, cancelled = await arrive(hf, 3, 50, "web-1"), await arrive(hf, 3, None, "web-2")
     await hf.clock.advance(60)
-    with pytest.raises(AcquireTimeout, match="2 of 3 were there: 'web-1, web-2'"):
+    with pytest.raises(AcquireTimeout, match="2 of 3 were still there: 'web-1, web-2'"):
         await first
     cancelled.cancel()
     await asyncio.wait([cancelled])

@@ -157,7 +157,7 @@ class Arrival:
         names = ", ".join(_name_of(party[0]) or party[0].owner for party in self._others)
         raise AcquireTimeout(
             f"{address} did not open in time, and this party has left; {len(self._others)} of "
-            f"{self._turnstile.capacity} were there: {shown(names)}"
+            f"{self._turnstile.capacity} were still there: {shown(names)}"
         )
 
 

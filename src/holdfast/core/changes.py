@@ -35,7 +35,7 @@ class FailoverChange(NamedTuple):
 
     @property
     def took_s(self) -> float:
-        """How many seconds the failover took."""
+        """The seconds from the first step to the last, without the wait for a dead process's lease."""
         return self.steps[-1].at - self.steps[0].at if self.steps else 0.0
 
 

@@ -52,7 +52,10 @@ async def load(session: Session, name: str) -> StoreMap:
     value = (await cells.read(session, address, ())).value
     map = None if value is None else StoreMap.from_bytes(value)
     if map is None or map.epoch == BEGUN:
-        raise Misuse(f"there is no store {name!r} on this engine; create it: holdfast store create {name} --node URL …")
+        raise Misuse(
+            f"there is no store {name!r} on this engine; create it: holdfast store create {name} --node URL … "
+            "(if your program lists its nodes, pass them with --node instead)"
+        )
     return map
 
 
