@@ -36,6 +36,7 @@ def test_taking_it_again_needs_no_engine(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         lock = hf.lock("x", sticky=True)
         await take(lock)
+        await go(hf.clock.advance(0))  # the first renewal, which asks whether anybody waits, must not meet the outage
         with hf.engine.unavailable():
             for _ in range(3):
                 async with held(lock) as lease:

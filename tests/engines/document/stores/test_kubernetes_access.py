@@ -111,7 +111,7 @@ def test_a_client_certificate_logs_in(kubernetes_session: KubernetesServer) -> N
 
 
 def test_the_program_of_a_managed_cluster_logs_in_again_when_its_token_is_refused(
-    kubernetes_session: KubernetesServer, tmp_path: Path
+    kubernetes_session: KubernetesServer, tmp_path: Path, store: Store
 ) -> None:
     status = {"apiVersion": "client.authentication.k8s.io/v1", "kind": "ExecCredential", "status": {"token": WORKER}}
     (tmp_path / "credentials").write_text(json.dumps({**status, "status": {"token": "an expired token"}}))
@@ -121,8 +121,8 @@ def test_the_program_of_a_managed_cluster_logs_in_again_when_its_token_is_refuse
     # kubectl writes null where there are no arguments and variables.
     login = {"command": str(program), "args": None, "env": None, "provideClusterInfo": True}
     url = with_user(kubernetes_session, exec=login)
-    with pytest.raises(Unavailable, match="credentials"), holdfast.connect(url, patience_s=0.1) as client:
-        client.lock("x").acquire()
+    with pytest.raises(Unavailable, match="credentials"):
+        store(url).read("x", 60)
     (tmp_path / "credentials").write_text(json.dumps(status))
     assert works(url)
     asked = json.loads((tmp_path / "asked").read_text().splitlines()[0])
