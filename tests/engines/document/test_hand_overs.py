@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -44,6 +45,25 @@ def test_a_waiter_parses_the_hand_overs_only_once_it_is_near_the_front() -> None
     queue = Queue("abcdef")
     assert [queue.leave(id) for id in "abcde"] == [False, False, True, True, True]
     assert Signal(ADMITTED, "f") in queue.heard
+
+
+def test_a_claim_that_enters_while_another_thread_takes_in_an_older_copy_is_still_told() -> None:
+    queue = Queue("ab")
+    queue.clients["a"].leave("a")
+    queue.clients["a"].enter("z")
+    observed, entering = queue.last.client.observed, ["c"]
+
+    def observe_late(*copy: Any, observe: Any = observed.observe, **options: Any) -> None:
+        if entering:
+            queue.last.enter(entering.pop())
+        observe(*copy, **options)
+
+    with mock.patch.object(observed, "observe", observe_late):
+        assert queue.push()
+    assert queue.last.leave("b")
+    queue.clients["a"].leave("z")
+    queue.push()
+    assert Signal(ADMITTED, "c") in queue.heard
 
 
 @pytest.mark.parametrize(("returns", "held_s", "waits"), [(True, 0.0, True), (True, 1.0, False), (False, 0.0, False)])

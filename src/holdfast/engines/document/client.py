@@ -186,7 +186,7 @@ class DocumentClient:
         self.observed.least_s = max(0.001, 2 * self._documents.requests.read_s)
         known = self._queues.keep(key, known)
         self._unused.note(key, known)
-        self.observed.observe(turnstile, None if known.state is None else known.state.queue)
+        self.observed.observe(turnstile, None if known.state is None else known.state.queue, known.asked_at)
 
     def _key(self, turnstile: Turnstile) -> str:
         return key_of("queue", self._namespace, turnstile.address)

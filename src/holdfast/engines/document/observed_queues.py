@@ -45,6 +45,7 @@ class _WatchedClaim:
 
     admitted: bool
     wanted: bool
+    added_at: float
     check_at: float = NEVER_S
     """When the client of a waiting claim will ask for its status, because a claim ahead may have expired."""
 
@@ -138,7 +139,8 @@ class ObservedQueues:
         for id, status in new.items():
             self._address_of[id] = turnstile.address
             admitted, wanted = (Signal(kind, id) in self._early for kind in (model.ADMITTED, model.WANTED))
-            watched.places[id] = _WatchedClaim(admitted or status.state is State.ADMITTED, wanted or status.wanted)
+            admitted |= status.state is State.ADMITTED
+            watched.places[id] = _WatchedClaim(admitted, wanted or status.wanted, self._clock())
         for id, status in statuses.items():
             if status.state is State.WAITING and (place := watched.places.get(id)) is not None:
                 place.check_at = self._clock() + status.check_in_s
@@ -284,17 +286,23 @@ class ObservedQueues:
             return min(max(pause_s, 2 * self.least_s * ahead), 1.5 * WAITING_S)
         return min(pause_s, WAITING_S * (1 + ahead))
 
-    def observe(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Deliver the signals that follow from a new copy of a queue."""
+    def observe(self, turnstile: Turnstile, queue: ClaimQueue | None, asked_at: float = -NEVER_S) -> None:
+        """Deliver the signals that follow from a new copy of a queue, which is no older than ``asked_at``."""
         watched = self._queues.get(turnstile.address)
         if watched is None:
+            return
+        places = list(watched.places.items())
+        if any(asked_at <= place.added_at and (queue is None or id not in queue.claims) for id, place in places):
+            # Another thread may have entered that claim since, so only a later copy can show that it is gone.
+            watched.look_at = self._clock() + self.least_s
+            self._nudge(watched.look_at)
             return
         if queue is not None and (before := watched.queue) is not None:
             if (first := next(iter(before.claims.values())).claim).id not in queue.claims:
                 watched.previous = None if first.inbox == self._inbox else first.inbox  # its writes take turns
             elif list(queue.claims.values())[-1].claim.inbox == watched.previous:
                 watched.previous, watched.returned_at = None, self._clock()
-        for claim_id, place in list(watched.places.items()):
+        for claim_id, place in places:
             entry = None if queue is None else queue.claims.get(claim_id)
             if entry is None or self._is_given_up(entry):
                 self._forget(watched, claim_id)
