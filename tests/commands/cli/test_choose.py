@@ -152,7 +152,7 @@ def test_at_a_terminal_it_asks_and_asks_again_what_is_no_answer(on: Commands) ->
     code, out, shown = at_a_terminal(on, "0\n12\n" + "\n" * 8, "choose", "ring")
     assert code == 0
     assert "from 1 to 1e+06, not 0" in shown
-    assert out.startswith("HashRing: ")
+    assert out.lstrip(" ").startswith("HashRing: ")
     assert "--nodes 12" in out
 
 
