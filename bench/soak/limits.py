@@ -75,6 +75,12 @@ WAIT = 0.25
 On a busy machine, some attempts are interrupted in the middle of a request, and those leave an entry behind.
 """
 
+CUT_OFF = 1.0
+"""The same for an attempt that is cancelled during its first request.
+
+That request may still arrive, so the client leaves a tombstone, which lasts for `holdfast.contract.TOMBSTONE_S`.
+"""
+
 UNANSWERED = 0.1
 """The share of the shortest waits that may end in `Unavailable`, beyond the first few.
 

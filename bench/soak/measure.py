@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from .client import Client, Failed
-from .limits import LIMITS, NAME, RETURNED, WAIT, Figures, grown
+from .limits import CUT_OFF, LIMITS, NAME, RETURNED, WAIT, Figures, grown
 from .site import Site
 from .work import Held, Work
 
@@ -106,7 +106,8 @@ class Soak:
 
     def __init__(self, site: Site, client: Client, work: type[Work], patience_s: float) -> None:
         self.site, self.client, self.patience_s = site, client, patience_s
-        self.expiring = NAME * (work.names and site.keeps_names) + WAIT * work.gives_up
+        tombstones = CUT_OFF * work.cut_off + WAIT * (1 - work.cut_off)
+        self.expiring = NAME * (work.names and site.keeps_names) + tombstones * work.gives_up
         self.began = time.monotonic()
         self.problems: dict[str, str] = {}
         self.kept: list[Kept] = []

@@ -60,6 +60,7 @@ class QuorumSite(Site):
     """
 
     def stored(self) -> Stored:
+        """Return the counts of the fullest node, since every node keeps a copy of each entry."""
         found = Stored(0, 0)
         for server in self.servers:
             with _redis(server) as client:
@@ -68,8 +69,8 @@ class QuorumSite(Site):
                 left_s = max([client.pttl(key) / 1000 for key in some if key is not None], default=0.0)
             lasting = space["keys"] - space["expires"]
             found = Stored(
-                found.lasting + lasting, found.expiring + space["expires"], max(found.longest_s, left_s)
-            )  # fmt: skip
+                max(found.lasting, lasting), max(found.expiring, space["expires"]), max(found.longest_s, left_s)
+            )
         return found
 
     def memory_mb(self) -> float:

@@ -31,6 +31,8 @@ class Work:
     """Whether this workload uses a new lock name for every repetition."""
     gives_up = False
     """Whether this workload abandons attempts to acquire a lock, through a timeout or a cancellation."""
+    cut_off = 0.0
+    """The share of those attempts that it abandons in the middle of a request, on purpose."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -182,6 +184,7 @@ class Cancellations(OnLoop):
     """
 
     gives_up = True
+    cut_off = 0.5
 
     def __init__(self, url: str) -> None:
         self.waiting = 0
