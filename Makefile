@@ -120,7 +120,7 @@ sim: $(VENV)/.ready-test ## simulate each workload on each engine (SEEDS=1-200 S
 storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network cuts and restarts (MINUTES=10 ENGINE=redis STORM_ARGS=…)
 	@$(BIN)/holdfast storm --for '$(MINUTES)m' $(if $(ENGINE),--engine '$(ENGINE)') $(STORM_ARGS)
 
-soak: $(VENV)/.ready-test ## check for leaks over 30 minutes of held locks, names, timeouts and clients (ENGINE=redis SOAK_ARGS='--held 100000 --minutes 10')
+soak: $(VENV)/.ready-test ## check for leaks of held locks, names, timeouts and clients on all engines, about 30 minutes (ENGINE=redis SOAK_ARGS='--held 100000 --minutes 10')
 	@$(BIN)/python -m bench.soak $(if $(ENGINE),--engine '$(ENGINE)') $(SOAK_ARGS)
 
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser

@@ -85,9 +85,9 @@ def main() -> int:
     parser.add_argument("--engine", action="append", choices=HELD, help="only this one (repeatable)")
     parser.add_argument("--part", action="append", choices=PARTS, help="only this one (repeatable)")
     parser.add_argument("--minutes", type=float, default=2.0, help="to hold the locks on each engine (2)")
-    parser.add_argument("--held", type=int, help="locks of 15 s to hold on each engine (some thousands)")
-    parser.add_argument("--count", type=int, help="operations of each other part (some thousands)")
-    parser.add_argument("--jobs", type=int, default=3, help="parts to run side by side, each on its own server (3)")
+    parser.add_argument("--held", type=int, help="locks of 15 s to hold on each engine (100 to 20,000)")
+    parser.add_argument("--count", type=int, help="operations of each other part (90 to 3,000)")
+    parser.add_argument("--jobs", type=int, default=4, help="parts to run side by side, each on its own server (4)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to this file, too")
     given = parser.parse_args()
     if min(given.minutes, given.jobs) <= 0 or min(given.held or 4, given.count or 3) < 3:
