@@ -201,15 +201,7 @@ def _own(url: str) -> Own:
     If ``url`` names the in-memory engine, also count the entries that it stores.
     """
     stored = _memory(url) if url.startswith("memory:") else None
-    listed, zookeeper = 0, sys.modules.get("holdfast.engines.zookeeper.state")
-    for one in gc.get_objects():
-        # A cache of a fixed size is no leak. Empty it, so that it does not count as growth while it fills.
-        if type(one) is functools._lru_cache_wrapper and one.cache_parameters()["maxsize"] is not None:
-            one.cache_clear()
-        elif type(one) is Sweeper:
-            listed += len(one._keys or ())  # at most two pages of a listing, until the sweep is over
-        elif zookeeper is not None and type(one) is zookeeper.SessionState:
-            one._tombstones.clear()  # the paths that it deletes when they are old; they count as stored entries
+    listed = _even_out()
     # Python's own cache of attributes keeps up to 4,096 of their names.
     getattr(sys, "_clear_internal_caches" if sys.version_info >= (3, 13) else "_clear_type_cache")()
     gc.collect()
@@ -222,6 +214,26 @@ def _own(url: str) -> Own:
         threads=len(list((process / "task").iterdir())),
         stored=stored,
     )
+
+
+def _even_out() -> int:
+    """Bring what is bounded, but comes and goes, into the same state at each measurement.
+
+    Return the number of blocks that cannot be treated so: the keys that a sweep has listed, at most two pages.
+    """
+    zookeeper, boto = sys.modules.get("holdfast.engines.zookeeper.state"), sys.modules.get("botocore.client")
+    listed = 0
+    for one in gc.get_objects():
+        kind = type(one)
+        if kind is functools._lru_cache_wrapper and one.cache_parameters()["maxsize"] is not None:
+            one.cache_clear()
+        elif kind is Sweeper:
+            listed += len(one._keys or ())
+        elif zookeeper is not None and kind is zookeeper.SessionState:
+            one._tombstones.clear()  # the paths that it deletes when they are old; they count as stored entries
+        elif boto is not None and issubclass(kind, boto.BaseClient):
+            _ = one.exceptions  # builds the classes of its errors, which the first conflict would do at any time
+    return listed
 
 
 _had: Counter[str] = Counter()
