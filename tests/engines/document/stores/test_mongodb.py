@@ -130,11 +130,12 @@ def test_a_watch_reports_a_write_that_was_not_yet_on_disk_when_it_began(mongodb_
 
 def test_a_watch_ends_its_stream_once_however_many_waits_begin_meanwhile() -> None:
     """Each request to end it takes a thread, and a connection that the pool then keeps."""
-    documents, reads, ended = mock.MagicMock(), threading.Event(), threading.Event()
+    documents, follows, reads, ended = mock.MagicMock(), threading.Event(), threading.Event(), threading.Event()
     documents.database.client.options.pool_options.max_pool_size = 100
     documents.aggregate.return_value.try_next.side_effect = lambda: reads.set() or (ended.wait(60) and None)
-    watch = watches.MongoWatch(lambda: documents, lambda key, found: None)
+    watch = watches.MongoWatch(lambda: follows.wait(60) and documents, lambda key, found: None)
     watch.follow("first")
+    follows.set()  # a stream that opened during that call would be ended by it
     try:
         assert reads.wait(60)
         with mock.patch.object(watches, "threading") as threads:
