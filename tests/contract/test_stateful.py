@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from typing import Any
 
@@ -198,7 +199,9 @@ def test_an_engine_tells_each_claim_what_the_reference_does(engine: str, request
                 elif stand:
                     seat.leave(place, stand[which % len(stand)].id)
         told = said(model, run)
-        eventually(lambda: said(ours, run) == told, what=f"the model was told {told}")
+        with contextlib.suppress(AssertionError):  # the next line shows both sides
+            eventually(lambda: said(ours, run) == told)
+        assert said(ours, run) == told
 
     try:
         for seat in (ours, model):

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import NEVER_S, ClaimStatus, Listed, Turnstile
-from ..common.queue_change import QueueChange
+from ..common.queue_change import ClaimQueue, QueueChange
 from . import anchors
 from .cells import Cells
 from .contents import QUEUE, Known, from_text, name_in
@@ -42,6 +42,10 @@ MOST_WAY_S = 0.1
 """How long a release waits at most for the previous holder to enter again."""
 
 
+def _queue_in(known: Known[QueueState] | None) -> ClaimQueue | None:
+    return None if known is None or known.state is None else known.state.queue
+
+
 class DocumentClient:
     """One client's operations on queues. Those on cells are in ``cells``."""
 
@@ -69,10 +73,9 @@ class DocumentClient:
         turnstile, key = update.turnstile, self._key(update.turnstile)
         reply = yield from self._turns.in_turn(update, self.change_queue(update, stamps=stamps))
         if told is not None:
-            queue = self._queues.queue(key)
-            self.observed.add(turnstile, told(reply), queue)
-            if self._queues.queue(key) is not queue:  # another thread has changed it, and a signal could be missed
-                self.observed.observe(turnstile, self._queues.queue(key))
+            known = self._queues.get(key)
+            self.observed.add(turnstile, told(reply), _queue_in(known))
+            self._catch_up(key, turnstile, known)
         return reply
 
     def change_queue(self, update: Update[T], *, stamps: bool = False) -> Steps[T]:
@@ -185,8 +188,17 @@ class DocumentClient:
         """Cache a new copy of a queue, and deliver the signals that follow from it."""
         self.observed.least_s = max(0.001, 2 * self._documents.requests.read_s)
         known = self._queues.keep(key, known)
+        self._take_in(key, turnstile, known)
+        self._catch_up(key, turnstile, known)
+
+    def _take_in(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         self._unused.note(key, known)
-        self.observed.observe(turnstile, None if known.state is None else known.state.queue, known.asked_at)
+        self.observed.observe(turnstile, _queue_in(known), known.asked_at)
+
+    def _catch_up(self, key: str, turnstile: Turnstile, used: Known[QueueState] | None) -> None:
+        """Take in what other threads have cached since the copy ``used``, so that the newest has the last word."""
+        while (known := self._queues.get(key)) is not None and known is not used:
+            self._take_in(key, turnstile, used := known)
 
     def _key(self, turnstile: Turnstile) -> str:
         return key_of("queue", self._namespace, turnstile.address)
@@ -209,7 +221,7 @@ class DocumentClient:
         return has_just_written and self._is_shared(known) and self._random() < GAP_SHARE
 
     def _is_shared(self, known: Known[QueueState]) -> bool:
-        queue = None if known.state is None else known.state.queue
+        queue = _queue_in(known)
         return queue is not None and any(entry.claim.inbox != self.inbox for entry in queue.claims.values())
 
     def page(self, after: str, most: int, until: Deadline) -> Steps[tuple[list[Listed], str]]:
@@ -246,7 +258,9 @@ class DocumentClient:
         """Read a queue, and begin to signal the changes of its members."""
         yield from self._documents.prepare(until)
         yield from self.look(turnstile, until)
-        self.observed.watch(turnstile, self._queues.queue(self._key(turnstile)))
+        known = self._queues.get(key := self._key(turnstile))
+        self.observed.watch(turnstile, _queue_in(known))
+        self._catch_up(key, turnstile, known)
 
     def look(self, turnstile: Turnstile, until: Deadline) -> Steps[None]:
         """Poll a queue once."""

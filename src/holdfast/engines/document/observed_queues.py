@@ -78,6 +78,10 @@ class _Watched:
     returned_at: float = -NEVER_S
     """When a previous holder last entered again."""
 
+    @property
+    def is_used(self) -> bool:
+        return bool(self.places) or self.members is not None
+
 
 MOST_EARLY = 256
 """How many signals a client keeps that arrived before the reply to their claim's `enter`."""
@@ -100,7 +104,7 @@ class Waker(Protocol):
 
 
 class ObservedQueues:
-    """What one client knows of the queues that concern it.
+    """What one client knows of the queues that concern it. Its threads share this object without a mutex.
 
     ``woken`` says whether the backend can wake waiters. ``nudge(at)`` has `due` called by the time ``at``.
     """
@@ -131,11 +135,11 @@ class ObservedQueues:
     def add(self, turnstile: Turnstile, statuses: Mapping[str, ClaimStatus], queue: ClaimQueue | None) -> None:
         """Begin to signal the changes of this client's claims, whose ``statuses`` are by their ids."""
         new = {id: status for id, status in statuses.items() if status.token and id not in self._address_of}
-        if new:
-            self._queues.setdefault(turnstile.address, _Watched(turnstile, moved_at=self._clock()))
         watched = self._queues.get(turnstile.address)
         if watched is None:
-            return
+            if not new:
+                return
+            watched = self._queues.setdefault(turnstile.address, _Watched(turnstile, moved_at=self._clock()))
         for id, status in new.items():
             self._address_of[id] = turnstile.address
             admitted, wanted = (Signal(kind, id) in self._early for kind in (model.ADMITTED, model.WANTED))
@@ -145,6 +149,7 @@ class ObservedQueues:
             if status.state is State.WAITING and (place := watched.places.get(id)) is not None:
                 place.check_at = self._clock() + status.check_in_s
         if new:
+            self._put_back(watched)
             self.observe(turnstile, queue)
         elif queue is not None:
             self._hasten(watched, queue)
@@ -174,6 +179,7 @@ class ObservedQueues:
         watched = self._queues.setdefault(turnstile.address, _Watched(turnstile))
         watched.members = _members(queue)
         self._plan(watched, queue)
+        self._put_back(watched)
 
     def unwatch(self, turnstile: Turnstile) -> None:
         watched = self._queues.get(turnstile.address)
@@ -182,10 +188,24 @@ class ObservedQueues:
             self._drop_unused(watched)
 
     def _drop_unused(self, watched: _Watched) -> None:
-        if not watched.places and watched.members is None:
-            self._queues.pop(watched.turnstile.address, None)
-            if watched.is_followed and self.follower is not None:
-                self.follower.unfollow(watched.turnstile)
+        if not watched.is_used and (dropped := self._queues.pop(watched.turnstile.address, None)) is not None:
+            if dropped.is_followed:
+                self._tell_follower(dropped.turnstile)
+            self._put_back(dropped)
+
+    def _put_back(self, watched: _Watched) -> None:
+        """Undo the dropping of a queue that another thread began to use at that moment. Both threads call this."""
+        if watched.is_used and self._queues.get(watched.turnstile.address) is not watched:
+            kept = self._queues.setdefault(watched.turnstile.address, watched)
+            kept.places.update(watched.places)
+            if kept.members is None:
+                kept.members = watched.members
+            self._tell_follower(kept.turnstile)
+            self._look_soon(kept)
+
+    def _look_soon(self, watched: _Watched) -> None:
+        watched.look_at = self._clock() + self.least_s
+        self._nudge(watched.look_at)
 
     def is_watched(self, turnstile: Turnstile) -> bool:
         """Return whether this client has a claim in the queue, or watches its members."""
@@ -230,8 +250,14 @@ class ObservedQueues:
         if self.follower is None or watched.is_followed:
             return False
         watched.is_followed = True
-        self.follower.follow(watched.turnstile)
+        self._tell_follower(watched.turnstile)
         return True
+
+    def _tell_follower(self, turnstile: Turnstile) -> None:
+        """Follow or unfollow a queue, and again if another thread has changed meanwhile which of them is right."""
+        told = None
+        while self.follower is not None and told != (told := self.is_followed(turnstile)):
+            (self.follower.follow if told else self.follower.unfollow)(turnstile)
 
     def next_at(self) -> float:
         """Return when the next poll is due."""
@@ -294,8 +320,7 @@ class ObservedQueues:
         places = list(watched.places.items())
         if any(asked_at <= place.added_at and (queue is None or id not in queue.claims) for id, place in places):
             # Another thread may have entered that claim since, so only a later copy can show that it is gone.
-            watched.look_at = self._clock() + self.least_s
-            self._nudge(watched.look_at)
+            self._look_soon(watched)
             return
         if queue is not None and (before := watched.queue) is not None:
             if (first := next(iter(before.claims.values())).claim).id not in queue.claims:
@@ -307,16 +332,19 @@ class ObservedQueues:
             if entry is None or self._is_given_up(entry):
                 self._forget(watched, claim_id)
             elif entry.admitted:
-                if entry.wanted:
-                    self.hear(Signal(model.WANTED, claim_id))
-                if not place.admitted:
-                    self.hear(Signal(model.ADMITTED, claim_id))
+                # Both are noted before either is told, so that no other thread tells the second one first.
+                was_wanted, was_admitted = place.wanted, place.admitted
+                place.wanted, place.admitted = was_wanted or entry.wanted, True
+                if entry.wanted and not was_wanted:
+                    self._tell(Signal(model.WANTED, claim_id))
+                if not was_admitted:
+                    self._tell(Signal(model.ADMITTED, claim_id))
         if queue is not None:
             self._hasten(watched, queue)
         if watched.members is not None and (members := _members(queue)) != watched.members:
             watched.members = members
             self._tell(Signal(model.CHANGED, turnstile.address))
-        if watched.places or watched.members is not None:
+        if watched.is_used:
             self._plan(watched, queue)
         else:
             self._drop_unused(watched)

@@ -43,7 +43,10 @@ class QueueCache:
         before = self._queues.get(key)
         if before is not None and before.is_newer_than(known):
             known = before
-        self._queues[key] = known
+        elif self._queues.get(key) is before:
+            self._queues[key] = known
+        else:  # another thread has cached a copy during the comparison
+            return self.keep(key, known)
         with contextlib.suppress(KeyError):  # Another thread may have just evicted this key from the cache.
             self._queues.move_to_end(key)
         # Two tries for each new queue keep the cache within twice the number of the needed ones.
