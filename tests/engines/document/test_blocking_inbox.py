@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import threading
 import time
+from typing import Any
 
 import holdfast
 from holdfast._transport.operations import run
 from holdfast.engines.document import blocking_inbox
+from holdfast.engines.document.client import DocumentClient
+from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.links import call_store
+from holdfast.engines.document.names import inbox_key
 from holdfast.engines.document.requests import Deadline
-from holdfast.engines.document.steps import Call
+from holdfast.engines.document.steps import Call, Pause
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
 from holdfast.model import WANTED, Signal
+from tests.support.document_clients import LOCK, Machine
 
 
 def ring(store: MemoryStore, inbox: str, wall: float) -> None:
@@ -21,21 +26,35 @@ def ring(store: MemoryStore, inbox: str, wall: float) -> None:
         return (yield Call(method, args, 1))
 
     run(
-        blocking_inbox.send(ask, Deadline(time.monotonic, 60), lambda: "id", wall, inbox, [Signal(WANTED, "claim")]),
-        lambda call: call_store(store, call),
+        blocking_inbox.send(ask, lambda _: Pause(0.0), lambda: "id", wall, inbox, [Signal(WANTED, "claim")]),
+        lambda step: call_store(store, step) if isinstance(step, Call) else None,
     )
 
 
-def test_a_sender_that_never_gets_its_write_in_stops_at_its_deadline() -> None:
-    asked: list[str] = []
+def test_a_sender_that_never_gets_its_write_in_backs_off_and_stops_at_its_deadline() -> None:
+    now, refused = 0.0, 0
 
-    def refuse(method: str, *_: object):  # type: ignore[no-untyped-def]
-        asked.append(method)
-        yield from ()
+    class Refusing(MemoryStore):
+        def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
+            nonlocal refused
+            refused += key.startswith(inbox_key(""))
+            return None if key.startswith(inbox_key("")) else super().write(key, text, version, timeout_s)
 
-    until = Deadline(lambda: len(asked), 40)
-    assert list(blocking_inbox.send(refuse, until, lambda: "id", 0.0, "other", [Signal(WANTED, "claim")])) == []
-    assert asked.count("write") == 21
+    store = Refusing()
+    holder, waiter = Machine(store), Machine(store)
+    holder.enter("a")
+    waiter.enter("b")
+    environment = Environment(lambda: now, time.time, lambda: 0.5, "machine", lambda: str(now), waits=True)
+    client, until = DocumentClient(environment, "", "own", lambda _: None), Deadline(lambda: now, 5.0)
+
+    def exchange(step: Any) -> Any:
+        nonlocal now
+        now += step.pause_s if isinstance(step, Pause) else 0.001
+        return call_store(store, step) if isinstance(step, Call) else None
+
+    assert run(holder.engine.leave(LOCK, "a", False).body(client, until), exchange)
+    assert 5.0 <= now < 5.1
+    assert 10 < refused < 100
 
 
 def test_a_holder_that_never_listened_deletes_its_inbox_when_it_is_closed() -> None:

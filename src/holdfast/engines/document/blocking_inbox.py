@@ -7,13 +7,13 @@ it, reads it and deletes it. The first line has the id of the latest write, and 
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Callable, Sequence
 
 from ...errors import HoldfastError
 from ...model import Signal
 from .names import inbox_key
-from .requests import Deadline
-from .steps import Ask, Call, Steps
+from .steps import Ask, Call, Pause, Steps
 from .store import Document
 
 UNHEARD_S = 60.0
@@ -24,18 +24,27 @@ SWEPT = 16
 
 
 def send(
-    ask: Ask, until: Deadline, new_id: Callable[[], str], wall: float, inbox: str, signals: Sequence[Signal]
+    ask: Ask,
+    back_off: Callable[[int], Pause | None],
+    new_id: Callable[[], str],
+    wall: float,
+    inbox: str,
+    signals: Sequence[Signal],
 ) -> Steps[None]:
     """Append ``signals`` to a client's inbox. Errors are ignored, because clients also poll.
 
-    Only the deadline limits the attempts, since each of many senders may have to let all others go first.
+    ``back_off`` returns the pause after so many conflicts, or None if the time is up. Nothing else limits the attempts,
+    since each of many senders may have to let all others go first.
     """
     key, lines = inbox_key(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
     earlier, version, date = "", None, wall
     with contextlib.suppress(HoldfastError):
-        while (yield from ask("write", key, f"{new_id()} {date:.0f}\n{earlier}{lines}", version)) is None:
-            if until.left_s <= 0:
+        for conflicts in itertools.count(1):
+            written = yield from ask("write", key, f"{new_id()} {date:.0f}\n{earlier}{lines}", version)
+            if written is not None or (pause := back_off(conflicts)) is None:
                 return
+            if conflicts > 1:  # the first write only guesses that there is no inbox
+                yield pause
             found: Document | None = yield from ask("read", key)
             if found is None:
                 earlier, version, date = "", None, wall

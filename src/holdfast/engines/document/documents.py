@@ -201,7 +201,11 @@ class Documents:
         """Write signals to the inboxes of their clients, if the backend has inboxes. Errors are ignored."""
         if not self._environment.waits:
             return
+
+        def back_off(conflicts: int) -> Pause | None:
+            return self._back_off(until, conflicts - 1, is_urgent=False) if until.left_s > 0 else None
+
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):
             theirs = [one for to, one in signals if to == inbox]
             ask = functools.partial(self.ask, until)
-            yield from send(ask, until, self._environment.new_id, self._environment.wall(), inbox, theirs)
+            yield from send(ask, back_off, self._environment.new_id, self._environment.wall(), inbox, theirs)
