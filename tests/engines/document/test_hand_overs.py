@@ -66,6 +66,26 @@ def test_a_claim_that_enters_while_another_thread_takes_in_an_older_copy_is_stil
     assert Signal(ADMITTED, "c") in queue.heard
 
 
+def test_a_late_event_from_before_a_queue_was_deleted_makes_no_waiter_deaf() -> None:
+    queue, key = Queue("ab"), key_of("queue", "", LOCK.address)
+    for id in "abab":
+        queue.clients[id].renew(id)
+    late = queue.store.read(key, 1.0)
+    for id, client in queue.clients.items():
+        client.leave(id)
+        client.now += 2
+    assert queue.store.delete(key, queue.store.read(key, 1.0).version, 1.0)
+    queue.clients["a"].enter("c")
+    assert queue.last.enter("d") is State.WAITING
+    queue.last.now += 0.1
+    queue.last.client.receive(LOCK, late)
+    queue.last.now += 0.1
+    queue.last._run(queue.last.client.look(LOCK, queue.last.deadline()))  # as the event of the deletion makes it do
+    queue.clients["a"].leave("c")
+    queue.push()
+    assert Signal(ADMITTED, "d") in queue.heard
+
+
 @pytest.mark.parametrize(("returns", "held_s", "waits"), [(True, 0.0, True), (True, 1.0, False), (False, 0.0, False)])
 def test_a_release_reads_nothing_and_makes_way_only_among_clients_that_enter_again_at_once(
     returns: bool, held_s: float, waits: bool

@@ -46,6 +46,11 @@ def _queue_in(known: Known[QueueState] | None) -> ClaimQueue | None:
     return None if known is None or known.state is None else known.state.queue
 
 
+def _progress(known: Known[QueueState]) -> tuple[int, int]:
+    """Return what orders the copies of a queue. A deletion resets the count of writes, but not the tokens."""
+    return (known.state or NO_QUEUE).last_token, known.writes
+
+
 class DocumentClient:
     """One client's operations on queues. Those on cells are in ``cells``."""
 
@@ -279,7 +284,7 @@ class DocumentClient:
         known = from_text(
             QUEUE, turnstile.address, found.text, found.version, self._queues.state(key), self._documents.timing
         )
-        if before is None or before.version is None or known.writes > before.writes:
+        if before is None or before.version is None or _progress(known) > _progress(before):
             # A late event must not replace a newer copy.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
