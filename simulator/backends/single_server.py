@@ -214,6 +214,8 @@ class Wire:
         new = self._deliver is None
         self._deliver = deliver
         self._server.links[self] = None
+        if self.inbox not in self._server.inboxes:  # the connection broke while the reply was on its way
+            self.connection_lost(NOTICED_S)
         return new
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:

@@ -158,3 +158,7 @@ def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> No
     plans = (plan_of("election", seed) for seed in range(1, 1000))
     slow = (one.but(tame=True, faults=(), has_slow_messages=True, base_s=one.least_ttl_s / 10) for one in plans)
     assert next(filter(is_told, map(run, slow))).violations == []
+
+
+def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> None:
+    assert not run(plan_of("extend", 100033)).violations
