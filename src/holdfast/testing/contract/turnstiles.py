@@ -354,7 +354,10 @@ def test_pages_show_everything_once_at_least_and_how_many_hold_and_wait(
     assert found("a") == found("lock:a") == {"lock:a": (1, 2), "lock:a:lock": (1, 0)}
     assert found("nobody") == {}
     if size is not None:
+        for number in range(12):  # Valkey takes the size as a hint, and returns whole buckets of seven keys
+            seat.enter(Turnstile("lock", f"more {number}", 1), f"more {number}")
         assert len(list(seat.pages())) > 1
+        assert len(found()) == 16
 
 
 def test_kinds_and_namespaces_are_apart(seats: Callable[..., Seat]) -> None:
