@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from holdfast.core.renewal.releases import BackgroundReleases
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.document import anchors, client, contents, stamps, timing
 from holdfast.engines.document.observed_queues import ObservedQueues
@@ -105,6 +106,12 @@ def ends_with_any_anchor(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(anchors, "anchor_end", lambda *args: end(*args) or -NEVER_S)
 
 
+def cuts_releases_off(patch: pytest.MonkeyPatch) -> None:
+    """A release in the background gets no more time than a caller's, which a slow store may always exceed."""
+    send = BackgroundReleases._send
+    patch.setattr(BackgroundReleases, "_send", lambda self, batch, _=0.0: send(self, batch))
+
+
 def evicts_a_holder(plan: Plan) -> bool:
     return plan.tame and plan.has("evict holder")
 
@@ -175,6 +182,11 @@ def test_a_bug_planted_in_the_document_engine_is_found(
 ) -> None:
     plans = (plan_of(f"{workload}@documents", seed) for seed in range(1, SEEDS))
     assert_is_found(plant, checker, filter(needs, plans))
+
+
+def test_a_release_that_starves_in_a_slow_store_is_found() -> None:
+    plans = (plan_of("lock-uses@documents", seed) for seed in range(60, SEEDS))
+    assert_is_found(cuts_releases_off, "agreement", (plan for plan in plans if documents.slowness_of(plan).write_s))
 
 
 @pytest.mark.slow

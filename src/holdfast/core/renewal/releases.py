@@ -55,7 +55,8 @@ class BackgroundReleases:
     async def send(self, batch: Sequence[ClaimState]) -> None:
         """Release several leases with one request."""
         try:
-            await self._send(batch)
+            # Nobody waits for this, so it may go on while a slow engine answers. Cut off, it might never succeed.
+            await self._send(batch, max(claim_state.deadline for claim_state in batch))
         except Exception:
             log.exception("a background request to release leases failed, and will be retried")
             again_at = self._runtime.now() + pause_s(self._runtime, batch[0])
@@ -68,13 +69,13 @@ class BackgroundReleases:
                     claim_state.under_way = ""
             self._over(batch)
 
-    async def _send(self, batch: Sequence[ClaimState]) -> None:
+    async def _send(self, batch: Sequence[ClaimState], give_up_at: float = 0.0) -> None:
         requests = [
             self._engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
             for claim_state in batch
         ]
         for request in requests:
-            request.give_up_at = self._runtime.now() + self._patience_s
+            request.give_up_at = max(give_up_at, self._runtime.now() + self._patience_s)
         replies = await self._runtime.call_many(requests, self._patience_s / 2)
         again_at = self._runtime.now() + pause_s(self._runtime, batch[0])
         for claim_state, reply in zip(batch, replies, strict=True):
