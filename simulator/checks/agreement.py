@@ -105,7 +105,9 @@ class Agreement:
         """Return the ``live`` claims that must expire in time. After a step back, that needs a waiter's requests."""
         if not self.environment.plan.has("step back"):
             return live.values()
-        waited = [queue.claims for queue in queues.values() if not all(claim.admitted for claim in queue.claims)]
+        kept = {id for host in self._hosts if host.process is not None for id in host.session.claim_states}
+        queued = [queue.claims for queue in queues.values()]
+        waited = [claims for claims in queued if any(not claim.admitted and claim.id in kept for claim in claims)]
         return [claim for claims in waited for claim in claims if claim.id in live]
 
     def _forgotten(self, host: Host, claims: Iterable[ClaimView]) -> Iterator[Difference]:
