@@ -113,7 +113,7 @@ def test_the_nodes_that_a_ring_keeps_are_bounded(api: Api) -> None:
             await after(hf, 0.1, ring)
             await go(member.release())
             await after(hf, 0.1, ring)
-        assert "".join(ring.nodes) == "f"
+        assert "".join(ring.nodes) == "ef"
         assert await after(hf, 65, ring) == ""
 
     api.run(scenario)

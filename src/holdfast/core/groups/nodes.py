@@ -99,7 +99,9 @@ class GroupNodes:
                 until = now + grace_s if is_forgotten or known.id in unproven else self._doubt_until
             if now < until and name not in listed and name not in drained and known.id not in self._draining:
                 kept.append((until, name))
-        self._most = max(self._most, len(listed))  # a bound, since outages may follow each other for ever
+        # A bound, since outages may follow each other for ever. It has room for those that an outage has removed, and
+        # for as many that join and leave before they are back.
+        self._most = max(self._most, 2 * len(listed))
         before, self._known = self._known, listed
         newly_kept: list[str] = []
         for until, name in sorted(kept, key=lambda one: before[one[1]].kept_until or NEVER_S)[-self._most :]:
