@@ -61,17 +61,18 @@ test-all: test-newest test-lowest test-servers ## run the next three targets; ta
 
 test-newest: $(VENV)/.newest-test ## all tests with the newest dependencies, and 200 seeds of each workload on each engine
 	@sh tools/servers.sh --if-possible
-	@HOLDFAST_EXAMPLES=100 $(PYTEST) $(PYTEST_ARGS)
+	@HOLDFAST_EXAMPLES=100 $(PYTEST) --junitxml=build/results/newest-libraries.xml $(PYTEST_ARGS)
 	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
 
 test-lowest: $(VENV)-lowest/.lowest-test ## all tests with the oldest dependencies that pyproject.toml allows
 	@sh tools/servers.sh --if-possible
-	@$(subst $(BIN),$(VENV)-lowest/bin,$(PYTEST)) $(PYTEST_ARGS)
+	@$(subst $(BIN),$(VENV)-lowest/bin,$(PYTEST)) --junitxml=build/results/lowest-libraries.xml $(PYTEST_ARGS)
 
 test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in build/servers; run tests/contract on them
 	@sh tools/server_versions.sh build/servers
 	@for servers in build/servers/*/; do \
-	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/contract $(PYTEST_ARGS) || exit 1; \
+	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/contract \
+	    --junitxml="build/results/$$(basename "$$servers")-servers.xml" $(PYTEST_ARGS) || exit 1; \
 	done
 
 sanitize: $(VENV)/.ready-test ## test the C extension under gcc's sanitizers, and fuzz it for a minute
@@ -126,7 +127,7 @@ soak: $(VENV)/.ready-test ## check for leaks of held locks, names, timeouts and 
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
 
-evidence: $(VENV)/.ready-test ## add all simulator and storm results to docs/project/evidence (SEEDS=1-200 MINUTES=10)
+evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## test-all, storms and soak, for hours; writes docs/project/evidence.md (SEEDS=1-200 MINUTES=10)
 	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)'
 
 report: $(VENV)/.ready-test ## run a short storm; write an HTML report and its screenshot (ENGINE=redis STORM_ARGS=…)

@@ -1,10 +1,8 @@
-"""Run holdfast's long fault tests, and save their results in docs/project/evidence: ``make evidence``.
+"""Run every test, simulation, storm and soak, and save the results in docs/project/evidence: ``make evidence``.
 
-The tests are the simulator and ``holdfast storm``, which injects faults into real servers and processes.
+That takes hours. To save the results of parts that were run separately, pass their output:
 
-To save the results of runs that were made separately, pass their output:
-
-    python -m tools.evidence --commit C --simulator FILE --storm FOLDER --rivals FOLDER
+    python -m tools.evidence --commit C --tests FILE --simulator FILE --storm FOLDER --rivals FOLDER --soak FILE
 """
 
 from __future__ import annotations
@@ -13,21 +11,26 @@ import argparse
 import dataclasses
 import json
 import math
+import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from xml.etree import ElementTree
 
 from bench.common import machine
 from holdfast.lab import history
+from holdfast.lab.rivals import RIVALS
 from holdfast.lab.rivals.compare import figures
 from holdfast.lab.rivals.member import KEY
 from holdfast.lab.storm.targets import SITES
 from holdfast.lab.storm.workloads.counter import BARE, FENCED
 from tools import evidence_page
 from tools.evidence_page import FOLDER, Run, load
+
+RESULTS = Path("build/results")
+"""Where the parts write their results. The Makefile puts those of pytest there."""
 
 
 def commit() -> str:
@@ -38,15 +41,30 @@ def commit() -> str:
 
 
 def add(name: str, runs: Sequence[Run], folder: Path = FOLDER) -> None:
-    """Append the test results ``runs`` to the file ``<name>.jsonl`` in ``folder``. Skip results
-    that the file already has.
-    """
-    known = load(name, folder)
-    with (folder / f"{name}.jsonl").open("a") as file:
-        for run in runs:
-            if run not in known:
-                file.write(json.dumps(run, ensure_ascii=False) + "\n")
-                known.append(run)
+    """Add ``runs``, the results of one commit, to ``<name>.jsonl`` in ``folder``, and drop those of other commits."""
+    if not runs:
+        return
+    kept = [run for run in load(name, folder) if run["commit"] == runs[0]["commit"] and run not in runs]
+    lines = (json.dumps(run, ensure_ascii=False) + "\n" for run in (*kept, *runs))
+    (folder / f"{name}.jsonl").write_text("".join(lines))
+
+
+def counted(path: Path, of: str) -> Run:
+    """Return the counts that pytest's ``--junitxml`` wrote to ``path``. The file's name is the name of the run."""
+    (suite,) = ElementTree.parse(path).iter("testsuite")
+    outcomes = [{child.tag for child in case} for case in suite.iter("testcase")]
+    failed = sum(bool(one & {"failure", "error"}) for one in outcomes)
+    skipped = sum(one & {"failure", "error", "skipped"} == {"skipped"} for one in outcomes)
+    counts = {"passed": len(outcomes) - failed - skipped, "failed": failed, "skipped": skipped}
+    return {**_about(path, of), "name": path.stem, "seconds": float(suite.attrib["time"]), **counts}
+
+
+def soaked(path: Path, of: str) -> list[Run]:
+    """Return the results that ``python -m bench.soak --json`` wrote to ``path``."""
+    return [
+        {**_about(path, of), "name": one["part"], **{key: one[key] for key in ("engine", "operations", "problems")}}
+        for one in json.loads(path.read_text())
+    ]
 
 
 def simulated(path: Path, of: str) -> list[Run]:
@@ -68,7 +86,7 @@ def load_storm_result(folder: Path, of: str) -> Run:
     told = json.loads(path.read_text())
     for verdict in told["verdicts"]:
         verdict["first"] = [one["text"] for one in verdict["first"]]
-    return {"date": _date(path), "commit": of, "machine": machine(), **told}
+    return {**_about(path, of), **told}
 
 
 def beside(folder: Path, of: str) -> list[Run]:
@@ -86,38 +104,30 @@ def beside(folder: Path, of: str) -> list[Run]:
             found = dataclasses.asdict(figures(events, KEY, register))
             found["orphan_s"] = None if math.isnan(found["orphan_s"]) else found["orphan_s"]
             about = {key: told[key] for key in ("seed", "seconds", "members", "faults")}
-            runs.append({"date": _date(path), "commit": of, "machine": machine(), "place": SITES[place].title,
-                         "name": title, **about, **found})  # fmt: skip
+            runs.append({**_about(path, of), "place": SITES[place].title, "name": title, **about, **found})
     return runs
 
 
-def _date(path: Path) -> str:
-    return time.strftime("%Y-%m-%d", time.gmtime(path.stat().st_mtime))
+def _about(path: Path, of: str) -> Run:
+    return {"date": time.strftime("%Y-%m-%d", time.gmtime(path.stat().st_mtime)), "commit": of, "machine": machine()}
 
 
 def run_all(seeds: str, minutes: float) -> bool:
-    """Run the simulator, and then the fault-injection test ``holdfast storm`` on each lock engine.
-    Return whether all runs passed.
+    """Run all parts, with their results in `RESULTS`, and return whether all passed.
 
-    ``seeds`` selects the simulator's random seeds, such as "1-20000". ``minutes`` is the duration of
-    each fault-injection test.
-
-    Each result is saved in docs/project/evidence at once, so that a later crash does not lose it.
+    ``seeds`` are the simulator's, such as "1-200", and ``minutes`` is the length of each storm.
     """
-    of, held = commit(), True
-    with tempfile.TemporaryDirectory() as name:
-        out = Path(name)
-        lab = [sys.executable, "-m", "simulator", "--seeds", seeds, "--json", str(out / "sim.jsonl")]
-        held = subprocess.run(lab, check=False).returncode == 0 and held
-        if (out / "sim.jsonl").exists():
-            add("simulator", simulated(out / "sim.jsonl", of))
-        for place in SITES:
-            storm = [sys.executable, "-m", "holdfast", "storm", "--engine", place, "--for", f"{minutes:g}m", "--out",
-                     str(out / place)]  # fmt: skip
-            held = subprocess.run(storm, check=False).returncode == 0 and held
-            if (out / place / place / "verdicts.json").exists():
-                add("storms", [load_storm_result(out / place / place, of)])
-    return held
+    shutil.rmtree(RESULTS, ignore_errors=True)
+    RESULTS.mkdir(parents=True)
+    storm = [sys.executable, "-m", "holdfast", "storm", "--for", f"{minutes:g}m"]
+    parts = [
+        ["make", "--keep-going", "test-all", f"SEEDS={seeds}", f"SIM_ARGS=--json {RESULTS}/simulator.jsonl"],
+        *([*storm, "--engine", place, "--out", f"{RESULTS}/storms/{place}"] for place in SITES),
+        [*storm, "--rival", ",".join(RIVALS), "--out", f"{RESULTS}/rivals"],
+        ["make", "soak", f"SOAK_ARGS=--json {RESULTS}/soak.json"],
+    ]
+    codes = [subprocess.run(part, check=False).returncode for part in parts]
+    return not any(codes)
 
 
 def main() -> int:
@@ -125,28 +135,30 @@ def main() -> int:
     parser.add_argument("--seeds", default="1-200")
     parser.add_argument("--minutes", type=float, default=10)
     parser.add_argument("--commit", help="the commit that was tested, for results from elsewhere")
-    parser.add_argument("--simulator", type=Path, help="the file that the simulator's --json wrote")
-    parser.add_argument(
-        "--storm",
-        type=Path,
-        action="append",
-        default=[],
-        help="the folder of one engine in the --out of holdfast storm",
-    )
-    parser.add_argument("--rivals", type=Path, help="the --out of holdfast storm --rival")
-    options = parser.parse_args()
-    of: str | None = options.commit
+    outputs = {
+        "tests": "the file that pytest's --junitxml wrote",
+        "simulator": "the file that the simulator's --json wrote",
+        "storm": "the folder of one engine in the --out of holdfast storm",
+        "rivals": "the --out of holdfast storm --rival",
+        "soak": "the file that the soak's --json wrote",
+    }
+    for name, text in outputs.items():
+        parser.add_argument(f"--{name}", type=Path, action="extend", nargs="+", default=[], help=text)
+    given = parser.parse_args()
+    of: str | None = given.commit
     held = True
     if of is None:
-        if options.simulator or options.storm or options.rivals:
+        if any(getattr(given, name) for name in outputs):
             parser.error("results from elsewhere need --commit, the commit that was tested")
-        held = run_all(options.seeds, options.minutes)
-    else:
-        if options.simulator:
-            add("simulator", simulated(options.simulator, of))
-        add("storms", [load_storm_result(folder, of) for folder in options.storm])
-        if options.rivals:
-            add("rivals", beside(options.rivals, of))
+        of, held = commit(), run_all(given.seeds, given.minutes)
+        given.tests, given.simulator = sorted(RESULTS.glob("*.xml")), RESULTS.glob("simulator.jsonl")
+        given.storm = [path.parent for path in sorted(RESULTS.glob("storms/*/*/verdicts.json"))]
+        given.rivals, given.soak = RESULTS.glob("rivals"), RESULTS.glob("soak.json")
+    add("tests", [counted(path, of) for path in given.tests])
+    add("simulator", [run for path in given.simulator for run in simulated(path, of)])
+    add("storms", [load_storm_result(folder, of) for folder in given.storm])
+    add("rivals", [run for folder in given.rivals for run in beside(folder, of)])
+    add("soak", [run for path in given.soak for run in soaked(path, of)])
     evidence_page.main()
     return 0 if held else 1
 

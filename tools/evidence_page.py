@@ -9,7 +9,6 @@ import json
 import math
 import re
 import sys
-from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -81,36 +80,45 @@ def table(head: list[str], rows: list[list[str]], numbers: int = 0) -> str:
     return "".join(f"| {' | '.join(row)} |\n" for row in (head, rule, *rows))
 
 
+def tests() -> str:
+    counts = ["passed", "failed", "skipped"]
+    rows = [
+        [one["name"], *(f"{one[name]:,}" for name in counts), f"{one['seconds'] / 60:.0f}"] for one in latest("tests")
+    ]
+    return table(["run", *counts, "minutes"], rows, 4)
+
+
+def distinct(runs: list[Run]) -> list[Run]:
+    """Return runs of the simulator in which no seed counts twice. Of two that overlap, the longer one stays."""
+    kept: list[Run] = []
+    for run in sorted(runs, key=lambda one: -one["seeds"]):
+        same = (one for one in kept if one["protocol"] == run["protocol"])
+        if all(run["last"] < one["first"] or one["last"] < run["first"] for one in same):
+            kept.append(run)
+    return kept
+
+
 def simulator() -> str:
-    """Return a table with a row for each engine, which adds up the last run of each of its workloads."""
-    engines: dict[tuple[str, str], list[Run]] = {}
-    for run in latest("simulator"):
-        engines.setdefault((KINDS[run["protocol"]].backend.name, run["commit"]), []).append(run)
+    """Return a table with a row for each engine, which adds up the runs of its workloads."""
+    engines: dict[str, list[Run]] = {}
+    for run in distinct(load("simulator")):
+        engines.setdefault(KINDS[run["protocol"]].backend.name, []).append(run)
     rows: list[list[str]] = []
-    for (engine, commit), runs in engines.items():
+    for engine, runs in engines.items():
         seeds, *more, failed = (
             sum(run[name] for run in runs) for name in ("seeds", "wild", "acquisitions", "faults", "violations")
         )
-        rows.append([engine, commit, *(f"{count:,}" for count in (len(runs), seeds, *more)), bound(failed, seeds)])
+        workloads = len({run["protocol"] for run in runs})
+        rows.append([engine, *(f"{count:,}" for count in (workloads, seeds, *more)), bound(failed, seeds)])
     counts = ["workloads", "seeds", "of them wild", "acquisitions", "faults", "seeds with a violation, at 95 %"]
-    return table(["engine", "commit", *counts], rows, len(counts))
+    return table(["engine", *counts], rows, len(counts))
 
 
 def violations(storm: Run) -> str:
     wrong = [f"{one['workload']}, {one['checker']}: {count} × {kind}" for one in storm["verdicts"] if one["promised"]
              for kind, count in one["violations"].items()]  # fmt: skip
-    unsure = [
-        f"{one['workload']}, {one['checker']}: {_undecided(one)}" for one in storm["verdicts"] if one["undecided"]
-    ]
+    unsure = [f"{one['workload']}, {one['checker']}: undecided" for one in storm["verdicts"] if one["undecided"]]
     return "; ".join([*wrong, *unsure]) or "none"
-
-
-def _undecided(verdict: Run) -> str:
-    again = verdict.get("again")
-    if again is None:
-        return "undecided"
-    outcome = {True: "kept", False: "violated", None: "still undecided"}[again["ok"]]
-    return f"undecided; asked again at {again['commit']}: {outcome}"
 
 
 def lost_bare(storm: Run) -> int:
@@ -119,12 +127,12 @@ def lost_bare(storm: Run) -> int:
 
 def storms() -> str:
     rows = [
-        [one["engine"], one["commit"], f"{one['seconds'] / 60:.1f}", f"{sum(one['faults'].values()):,}",
+        [one["engine"], f"{one['seconds'] / 60:.1f}", f"{sum(one['faults'].values()):,}",
          f"{sum(one['acquired'].values()):,}", bound(_broken(one), sum(one["acquired"].values())),
          str(lost_bare(one)), violations(one)]
         for one in latest("storms")
     ]  # fmt: skip
-    head = ["engine", "commit", "minutes", "faults", "turns", "violations by turn, at 95 %",
+    head = ["engine", "minutes", "faults", "turns", "violations by turn, at 95 %",
             "lost in a bare file", "what was promised and not kept, or not decided"]  # fmt: skip
     return table(head, rows)
 
@@ -161,15 +169,32 @@ def rivals() -> str:
     return table(head, rows, 7)
 
 
+def soak() -> str:
+    """Return a table of the operations of each part of the soak, with a mark at those that found a problem."""
+    runs = {(one["engine"], one["name"]): one for one in latest("soak")}
+    engines, parts = (list(dict.fromkeys(key[at] for key in runs)) for at in (0, 1))
+
+    def cell(one: Run | None) -> str:
+        return "–" if one is None else f"{one['operations']:,}" + ", failed" * bool(one["problems"])
+
+    rows = [[engine, *(cell(runs.get((engine, part))) for part in parts)] for engine in engines]
+    return table(["engine", *parts], rows, len(parts))
+
+
 def runs() -> str:
-    seen: Counter[tuple[str, str, str, str]] = Counter(
-        (one["date"], name, one["commit"], one["machine"]) for name in ("simulator", "storms", "rivals")
-        for one in latest(name)
-    )  # fmt: skip
-    return table(["date", "data", "commit", "machine"], [list(one) for one in sorted(seen)])
+    """Return a table of when and where each part ran, and on how many different commits."""
+    rows: list[list[str]] = []
+    for name in ("tests", "simulator", "storms", "rivals", "soak"):
+        found = load(name)
+        dates = sorted({one["date"] for one in found})
+        machines = sorted({one["machine"].partition(", 20")[0] for one in found})  # the rest is a date and a remark
+        rows.append([name, ", ".join(dates), "; ".join(machines), str(len({one["commit"] for one in found}))])
+    return table(["part", "date", "machine", "commits"], rows, 1)
 
 
-TABLES: dict[str, Callable[[], str]] = {one.__name__: one for one in (simulator, storms, faults, turns, rivals, runs)}
+TABLES: dict[str, Callable[[], str]] = {
+    one.__name__: one for one in (tests, simulator, storms, faults, turns, rivals, soak, runs)
+}
 
 
 def written(page: str) -> str:

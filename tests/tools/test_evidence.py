@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tools import evidence_page
-from tools.evidence import add, simulated
+from tools.evidence import add, counted, simulated
 
 
 def test_the_page_has_the_tables_of_the_data() -> None:
@@ -32,3 +32,25 @@ def test_what_is_added_twice_is_kept_once(tmp_path: Path) -> None:
     for _ in range(2):
         add("simulator", simulated(made, "abc"), tmp_path)
     assert [run["commit"] for run in evidence_page.load("simulator", tmp_path)] == ["abc"]
+
+
+def test_the_results_of_another_commit_replace_the_old_ones(tmp_path: Path) -> None:
+    for name, commit in (("a", "old"), ("b", "new"), ("c", "new")):
+        add("tests", [{"name": name, "commit": commit}], tmp_path)
+    add("tests", [], tmp_path)
+    assert [run["name"] for run in evidence_page.load("tests", tmp_path)] == ["b", "c"]
+
+
+def test_no_seed_counts_twice() -> None:
+    spans = [("lock", 1, 200), ("lock", 1, 1000), ("lock", 1001, 1100), ("lock", 1100, 1101), ("rate", 1, 200)]
+    runs = [{"protocol": name, "first": a, "last": b, "seeds": b - a + 1} for name, a, b in spans]
+    assert [run["seeds"] for run in evidence_page.distinct(runs)] == [1000, 200, 100]
+
+
+def test_an_error_of_a_fixture_counts_as_a_failure(tmp_path: Path) -> None:
+    cases = ["", "<system-out/>", "<failure/>", "<error/>", "<skipped/>", "<skipped/><error/>"]
+    path = tmp_path / "lowest.xml"
+    inside = "".join(f"<testcase>{case}</testcase>" for case in cases)
+    path.write_text(f'<testsuites><testsuite time="90">{inside}</testsuite></testsuites>')
+    run = counted(path, "abc")
+    assert [run[key] for key in ("name", "passed", "failed", "skipped")] == ["lowest", 2, 3, 1]
