@@ -11,31 +11,43 @@ import pytest
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")]
 
-PRELUDE = """
-import asyncio, ctypes, gc, glob, os, sys, threading, time, traceback
+PRELUDE = '''
+import asyncio, ctypes, gc, glob, os, signal, sys, threading, time, traceback
 from pathlib import Path
 import holdfast
 from holdfast import aio
 from holdfast._util import forks
 
 url = sys.argv[1]
-# A thread that asks for the GIL at the moment of the fork would block the child for ever.
+# A thread that asks for the GIL at the moment of the fork can block the child for ever, with or without holdfast.
 sys.setswitchinterval(1000)
+libc = ctypes.PyDLL(None)  # its functions keep the GIL
 
-def others_sleep():
+def others_asleep():
+    """Return how often each other thread has left the processor, or None if one is awake."""
     tasks = [one for one in glob.glob("/proc/self/task/*") if not one.endswith(f"/{threading.get_native_id()}")]
     try:
-        return all(Path(task, "stat").read_text().rpartition(") ")[2][0] == "S" for task in tasks)
+        states = {task: Path(task, "status").read_text() for task in tasks}
     except OSError:  # one has just ended
-        return False
+        return None
+    if not all("S (sleeping)" in state for state in states.values()):
+        return None
+    return {task: [line for line in state.splitlines() if "ctxt_switches" in line] for task, state in states.items()}
 
 def fork():
-    # On a busy machine, a thread that was woken may not have run yet.
-    asleep = 0
-    while asleep < 5:
+    """Fork while all other threads sleep. A child stays stopped until that is certain, and is replaced otherwise."""
+    while True:
+        before = others_asleep()
+        if (child := libc.fork()) == 0:
+            libc.kill(os.getpid(), signal.SIGSTOP)
+            return 0
+        os.waitpid(child, os.WUNTRACED)
+        if before is not None and before == others_asleep():
+            os.kill(child, signal.SIGCONT)
+            return child
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
         time.sleep(0.01)
-        asleep = asleep + 1 if others_sleep() else 0
-    return ctypes.PyDLL(None).fork()
 
 def in_child(body):
     if (child := fork()) == 0:
@@ -54,7 +66,7 @@ def refused(action):
         assert "fork" in str(lost), lost
     else:
         raise AssertionError(f"{action} was not refused")
-"""
+'''
 
 
 def run(program: str, url: str) -> None:
