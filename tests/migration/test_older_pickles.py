@@ -11,7 +11,7 @@ import pytest
 
 from tests.support import ROOT
 
-OLDER = ROOT / "tests" / "releases" / "0bcefb6.zip"
+OLDER = ROOT / "tests" / "releases" / "first.zip"
 
 IMPORTS = """
 import holdfast, holdfast.contract

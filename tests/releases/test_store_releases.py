@@ -20,7 +20,7 @@ from tests.support import ROOT
 
 pytestmark = pytest.mark.live
 
-OLDER = ROOT / "tests" / "releases" / "0bcefb6.zip"
+OLDER = ROOT / "tests" / "releases" / "first.zip"
 KEYS = [f"key-{number}" for number in range(100)]
 NAME = "upgraded"
 

@@ -28,10 +28,10 @@ from holdfast.engines import resolve
 from holdfast.model import Claim, Turnstile
 from tests.support.blocking import connect
 
-OLDER = Path(__file__).parents[1] / "releases" / "2dcd869.zip"
+OLDER = Path(__file__).parents[1] / "releases" / "unreleased.zip"
 """An older release. ``launcher=OLDER_RELEASE`` makes a peer of it."""
 OLDER_RELEASE = ("env", f"PYTHONPATH={OLDER}", "PSYCOPG_IMPL=python")  # it fails on the binary of psycopg 3.2.6
-FIRST_RELEASE = ("env", f"PYTHONPATH={OLDER.parent / '0bcefb6.zip'}")
+FIRST_RELEASE = ("env", f"PYTHONPATH={OLDER.parent / 'first.zip'}")
 """The same for the state that counts as the first release."""
 
 
