@@ -23,31 +23,35 @@ url = sys.argv[1]
 sys.setswitchinterval(1000)
 libc = ctypes.PyDLL(None)  # its functions keep the GIL
 
+def others():
+    return {one for one in glob.glob("/proc/self/task/*") if not one.endswith(f"/{threading.get_native_id()}")}
+
 def others_asleep():
     """Return how often each other thread has left the processor, or None if one is awake."""
-    tasks = [one for one in glob.glob("/proc/self/task/*") if not one.endswith(f"/{threading.get_native_id()}")]
     try:
-        states = {task: Path(task, "status").read_text() for task in tasks}
+        states = {task: Path(task, "status").read_text() for task in others()}
     except OSError:  # one has just ended
         return None
-    if not all("S (sleeping)" in state for state in states.values()):
+    if set(states) != others() or not all("S (sleeping)" in state for state in states.values()):
         return None
     return {task: [line for line in state.splitlines() if "ctxt_switches" in line] for task, state in states.items()}
 
 def fork():
     """Fork while all other threads sleep. A child stays stopped until that is certain, and is replaced otherwise."""
     while True:
-        before = others_asleep()
+        time.sleep(0.01)
+        if (before := others_asleep()) is None:
+            continue
         if (child := libc.fork()) == 0:
             libc.kill(os.getpid(), signal.SIGSTOP)
             return 0
+        assert child > 0, "the fork failed"
         os.waitpid(child, os.WUNTRACED)
-        if before is not None and before == others_asleep():
+        if before == others_asleep():
             os.kill(child, signal.SIGCONT)
             return child
         os.kill(child, signal.SIGKILL)
         os.waitpid(child, 0)
-        time.sleep(0.01)
 
 def in_child(body):
     if (child := fork()) == 0:
