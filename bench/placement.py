@@ -122,6 +122,10 @@ def _tooz(names: list[str], points: int) -> Any:
     return tooz_ring.HashRing(names, partitions=points)
 
 
+def _speeds(size: int, _: argparse.Namespace) -> list[list[str]]:
+    return algorithms.speeds(size)
+
+
 def _algorithms(size: int, _: argparse.Namespace) -> algorithms.Report:
     return algorithms.measure(size)
 
@@ -134,6 +138,7 @@ BENCH = parts.Bench(
         **{f"hot-{nodes}": functools.partial(_hot_batches, nodes) for nodes in HOT_NODES},
         "cold": _cold_batches,
         "changes": _changes,
+        **{f"speeds-{size}": functools.partial(_speeds, size) for size in algorithms.SIZES},
         **{f"algorithms-{size}": functools.partial(_algorithms, size) for size in algorithms.SIZES},
     },
     placement_report.report,

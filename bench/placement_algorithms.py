@@ -10,7 +10,7 @@ import math
 import random
 import statistics
 from array import array
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -43,10 +43,12 @@ divided by the mean share.
 For algorithms that are not listed, it is zero.
 """
 
-HEAD = (
-    "get_node, hot, ns", "batch, cold, ns", "bytes / node", "build ms", "add ms", "remove ms", "max / mean",
-    "add: moved / ideal", "remove", "weight", "between others",
+SPEED_HEAD = ("get_node, hot, ns", "batch, cold, ns")
+REST_HEAD = (
+    "bytes / node", "build ms", "add ms", "remove ms", "max / mean", "add: moved / ideal", "remove", "weight",
+    "between others",
 )  # fmt: skip
+HEAD = (*SPEED_HEAD, *REST_HEAD)
 """The columns, by which `holdfast choose ring` finds its figures. "between others" are the keys that moved between two
 nodes that stayed. Beside "max / mean" stands what a perfectly even random choice would show for as many keys.
 """
@@ -113,20 +115,37 @@ def measure(size: int) -> Report:
     return report
 
 
-def tables(reports: Mapping[int, Report]) -> str:
-    """Return a table for each number of nodes."""
-    parts = [f"### {size:,} nodes\n\n{table(['', *HEAD], one.rows)}" for size, one in reports.items()]
-    return "\n".join(["## All algorithms\n", *parts]) if parts else ""
+def speeds(size: int) -> list[list[str]]:
+    """Return a row of lookup times for each algorithm. They take turns, since a shared machine's speed drifts."""
+    rings = {algorithm: made(algorithm, size)() for algorithm in ALGORITHMS}
+    hot = interleaved({name: one_by_one(ring.get_node, paths()[:1000]) for name, ring in rings.items()}, rounds=101)
+    keys = {name: _keys(min(MOVING_KEYS, 50_000_000 // _scores(name, size))) for name in rings}
+    batches = {name: (partial(ring.locate_slots, keys[name]), len(keys[name])) for name, ring in rings.items()}
+    cold = interleaved(batches, rounds=9)
+    return [[_title(ring), brief(hot.least(name)), brief(cold.least(name))] for name, ring in rings.items()]
+
+
+def tables(title: str, head: Sequence[str], rows: Mapping[int, list[list[str]]]) -> str:
+    """Return a section with a table for each number of nodes."""
+    parts = [f"### {size:,} nodes\n\n{table(['', *head], some)}" for size, some in rows.items()]
+    return "\n".join([f"## {title}\n", *parts])
+
+
+def _title(ring: Placement) -> str:
+    return f"`{type(ring).__name__}`"
+
+
+def _scores(algorithm: str, size: int) -> int:
+    """Return how many scores a lookup computes: one for each node with rendezvous hashing."""
+    return size if algorithm == "rendezvous" else 1
 
 
 def _row(algorithm: str, size: int, report: Report) -> list[str]:
     build = made(algorithm, size)
     built_ms = least_ms(build, 3)
     ring, memory = traced(build)
-    scores = size if algorithm == "rendezvous" else 1  # a rendezvous lookup computes a score for each node
-    hot = interleaved({"it": one_by_one(ring.get_node, paths()[:1000])}, rounds=11).least("it")
+    scores = _scores(algorithm, size)
     keys = _keys(min(MOVING_KEYS, 500_000_000 // scores))
-    cold = interleaved({"it": (lambda: ring.locate_slots(keys), len(keys))}, rounds=3 if scores == 1 else 1).least("it")
     balance = _balance(algorithm, ring, min(BALANCE_KEYS, 2_000_000_000 // scores))
     added, add_ms = _changes(ring, keys, "add")
     removed, remove_ms = _changes(ring, keys, "remove")
@@ -143,8 +162,7 @@ def _row(algorithm: str, size: int, report: Report) -> list[str]:
                 if not moved.within:
                     report.outside.append(f"{algorithm}, {size:,} nodes, {kind}: {moved}")
     return [
-        f"`{type(ring).__name__}`", brief(hot), brief(cold), brief(memory / size),
-        brief(built_ms), brief(add_ms), brief(remove_ms), balance,
+        _title(ring), brief(memory / size), brief(built_ms), brief(add_ms), brief(remove_ms), balance,
         str(added), str(removed), str(weighed) if weighed else "no weights",
         str(strays) if not strays else f"{strays / total:.0%} of what moved",
     ]  # fmt: skip

@@ -53,14 +53,21 @@ def report(results: Results) -> str:
         rows = [[who, *map(brief, one)] for who, one in results["changes"].items()]
         sections.append(f"## Changes and memory\n\n{table(['', *Changes._fields], rows)}")
         judged += _of_changes(results["changes"]["holdfast"])
+    if speeds := _by_size(results, "speeds"):
+        sections.append(algorithms.tables("Lookups of all algorithms", algorithms.SPEED_HEAD, speeds))
     if reports := _by_size(results, "algorithms"):
-        sections.append(algorithms.tables(reports))
+        rows = {size: one.rows for size, one in reports.items()}
+        sections.append(algorithms.tables("Memory, balance and changes", algorithms.REST_HEAD, rows))
         judged += _of_moves(list(reports.values()))
     return "\n".join([*sections, aims.section(judged)])
 
 
 def publish(results: Results, origin: Origin) -> None:
-    lookups, reports = _by_size(results, "lookups"), _by_size(results, "algorithms")
+    lookups, speeds = _by_size(results, "lookups"), _by_size(results, "speeds")
+    joined = {
+        size: [[*speed, *rest] for speed, (_, *rest) in zip(speeds[size], one.rows, strict=True)]
+        for size, one in _by_size(results, "algorithms").items()
+    }
     columns = {
         f"{nodes:,} nodes, {keys}": times for nodes in HOT_NODES for keys, times in reversed(lookups[nodes].items())
     }
@@ -70,11 +77,11 @@ def publish(results: Results, origin: Origin) -> None:
         "lookups": _least(columns, {who: who for who in lookups[100]["ids"] if who not in NOT_SHOWN}),
         "batches": _least(dict(reversed(results["cold"].items())), cold),
         "changes": table(["", "build, ms", "add a node, ms", "remove one, ms", "bytes per point"], changes),
-        "algorithms": _algorithms(reports[SHOWN_SIZE]),
+        "algorithms": _algorithms(joined[SHOWN_SIZE]),
         "run": origin,
     }
     pages.write("placement", blocks)
-    shipped.ship("placement", origin, algorithms.tables(reports))
+    shipped.ship("placement", origin, algorithms.tables("All algorithms", algorithms.HEAD, joined))
 
 
 def _least(columns: Mapping[str, Times], rows: Mapping[str, str]) -> str:
@@ -82,10 +89,10 @@ def _least(columns: Mapping[str, Times], rows: Mapping[str, str]) -> str:
     return table(["ns per key", *columns], cells)
 
 
-def _algorithms(found: algorithms.Report) -> str:
+def _algorithms(found: list[list[str]]) -> str:
     figures = {
         name: {head: cell.split()[0] for head, cell in zip(algorithms.HEAD, cells, strict=True)}
-        for name, *cells in found.rows
+        for name, *cells in found
     }
     lookup_ns = {name: float(row["get_node, hot, ns"].replace(",", "")) for name, row in figures.items()}
     rows = [

@@ -89,7 +89,7 @@ CANDIDATES = (
         "Maglev",
         "maglev",
         "Maglev(nodes, table_size={table_size})",
-        "load balancers that need the fastest lookups",
+        "load balancers that need fast lookups and even loads",
         note="Maglev rebuilds its whole lookup table on every change of the nodes",
     ),
     Algorithm("jump", "Jump", "jump", "Jump(nodes)", "numbered shards"),
