@@ -15,7 +15,7 @@ CONNECTIONS = {"redis": 10_000, "quorum": 10_000, "postgres": 100, "mysql": 151}
 
 
 class Limit(NamedTuple):
-    """How much of one load an engine carries, and what gives then."""
+    """How much of one load an engine carries, and its bottleneck."""
 
     amount: float
     cause: str

@@ -27,7 +27,7 @@ def capacities(found: Mapping[str, Costs]) -> str:
         if name == "sqlite":  # its clients share one machine, whose size limits them long before their renewals do
             amounts[0] = "–"
         rows.append([TITLES[name], ", ".join(dict.fromkeys(limit.cause for limit in limits)), *amounts])
-    return table(["engine", "what gives", "clients", "held locks", "acquisitions/s"], rows, words=2)
+    return table(["engine", "bottleneck", "clients", "held locks", "acquisitions/s"], rows, words=2)
 
 
 def details(found: Mapping[str, Costs]) -> str:
