@@ -312,21 +312,22 @@ def tree(server: ZooKeeperServer) -> dict[str, int]:
 
 
 @pytest.mark.slow
-def test_a_zookeeper_is_read_and_no_node_is_made(zookeeper_session: ZooKeeperServer, zookeeper_url: str) -> None:
-    before = tree(zookeeper_session)
-    report = look(zookeeper_url)
-    assert not tree(zookeeper_session).items() - before.items()  # a session that another test left may still end
+def test_a_zookeeper_is_read_and_no_node_is_made(zookeeper_server: ZooKeeperServer) -> None:
+    url = zookeeper_server.new_url()  # the shared server may have too many nodes to walk
+    before = tree(zookeeper_server)
+    report = look(url)
+    assert tree(zookeeper_server) == before
     assert {one.check: one.severity for one in report.findings if one.check in ("session", "limits", "ensemble")} == {
         "session": "fine",
         "limits": "fine",
         "ensemble": "note",
     }
     writes = iter(range(1000))
-    client = zookeeper_session.client()
+    client = zookeeper_server.client()
 
     def is_told() -> bool:  # once it has written enough to tell
         client.set("/", b"%d" % next(writes))
-        return bad(look(zookeeper_url)) == {"forceSync": "unsafe"}
+        return bad(look(url)) == {"forceSync": "unsafe"}
 
     try:
         eventually(is_told)
