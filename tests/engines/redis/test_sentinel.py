@@ -189,7 +189,14 @@ def test_a_primary_that_comes_back_from_a_pause_gets_no_call_of_ours(
     assert deployment.ask(old, "ROLE")[0] == b"master"  # it has not been told yet
     assert idle.lock("x").try_acquire() is None
     assert holder.lock("x").try_acquire() is None
-    eventually(lambda: deployment.ask(old, "ROLE")[0] == b"slave")
+
+    def is_demoted() -> bool:
+        try:
+            return deployment.ask(old, "ROLE")[0] == b"slave"
+        except redis.ConnectionError:  # Sentinel closes the connections of a server that it demotes
+            return False
+
+    eventually(is_demoted)
     assert observer(deployment.url).holders("x") == [following.token]
     following.release()
 
