@@ -370,9 +370,12 @@ def exception_for(text: str) -> HoldfastError:
 def connection_error(error: BaseException, where: str, tried_s: float) -> HoldfastError:
     # valkey-py has its own exception classes with the same names, so compare the names.
     kinds = {kind.__name__ for kind in type(error).__mro__}
-    text = reason(error) or type(error).__name__
+    text = str(error) or type(error).__name__
     if "AuthenticationError" in kinds and "NOAUTH" not in text and "WRONGPASS" not in text:
         return exception_for(f"WRONGPASS {text}")
     if kinds & {"ResponseError", "AuthenticationError"}:
         return exception_for(text)
-    return Unavailable(f"no connection to Redis at {where} (tried for {tried_s:.1f} s): {text}")
+    cause = error.__context__
+    if isinstance(cause, OSError) and cause.strerror and cause.strerror not in text:
+        text = f"{text} {cause.strerror}"  # on asyncio, redis-py 5.0 repeats the error's number instead
+    return Unavailable(f"no connection to Redis at {where} (tried for {tried_s:.1f} s): {reason(text)}")
