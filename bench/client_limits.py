@@ -157,7 +157,7 @@ def many_tasks(url: str, rounds: int) -> str:
             return compare(f"{TASKS} tasks, a new name for each lock", rows, rounds)
         finally:
             runner.run(hf.aclose())
-            runner.run(peer.aclose())
+            runner.run(peer.connection_pool.disconnect())
 
 
 def main() -> None:

@@ -25,6 +25,15 @@ LOCK = Turnstile("lock", "x", 1)
 OTHER = Claim("other", 1, 600.0)
 
 
+@pytest.fixture(autouse=True)
+def small_heap() -> Iterator[None]:
+    """Exempt what earlier tests have left from the hundreds of collections here."""
+    gc.collect()
+    gc.freeze()
+    yield
+    gc.unfreeze()
+
+
 def outwards(frame: FrameType | None) -> Iterator[FrameType]:
     while frame is not None:
         yield frame
