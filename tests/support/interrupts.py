@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -52,6 +51,7 @@ class InterruptedThreads(ThreadRuntime):
         super().__init__(engine.blocking_link(), self._now)
         self.plan = plan
         self._subject = threading.current_thread()
+        self._spawned = 0  # by the subject
 
     def point(self) -> None:
         if threading.current_thread() is self._subject and self.plan.due():
@@ -93,13 +93,15 @@ class InterruptedThreads(ThreadRuntime):
         await self._between(super().unwatch(turnstile))
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
+        spawned = self._spawned
         try:
             self.point()
             await super().shield(cleanup, timeout_s)
             self.point()
         finally:
-            if inspect.getcoroutinestate(cleanup) == inspect.CORO_CREATED:
-                cleanup.close()  # interrupted before it began
+            # A thread that was started owns the clean-up, even if it has not run yet.
+            if threading.current_thread() is self._subject and self._spawned == spawned:
+                cleanup.close()
 
     def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> Any:
         try:
@@ -108,6 +110,8 @@ class InterruptedThreads(ThreadRuntime):
             protocol.close()
             raise
         thread = super().spawn(protocol, name)
+        if threading.current_thread() is self._subject:
+            self._spawned += 1
         self.point()
         return thread
 
