@@ -341,7 +341,8 @@ def test_a_hand_over_lists_no_queue_of_an_etcd_whoever_waits(
     def read() -> Costs:
         return {**etcd_says(etcd_session), "listings": listings}
 
-    few, many = (one for _, one in costs(etcd_url, read, (10, 300)))
+    # A new waiter starts its watch and checks its claim in the background. That is no cost of a hand-over.
+    few, many = (asyncio.run(herd(etcd_url, size, 20, read, 600.0, rest_s=0.5))[1] for size in (10, 300))
     assert few["listings"] == many["listings"] == 0
     assert many["requests"] <= few["requests"] + 0.5
     assert many["bytes"] <= 1.5 * few["bytes"]

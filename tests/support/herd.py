@@ -69,21 +69,36 @@ class Herd:
         await asyncio.gather(*self.tasks, return_exceptions=True)
 
 
-async def herd(url: str, size: int, sample: int, read: Read, ttl_s: float | None = 60.0) -> tuple[Costs, Costs]:
-    """Return the costs of one more waiter and of one hand-over while ``size`` tasks wait: the means of ``sample``."""
+async def herd(
+    url: str, size: int, sample: int, read: Read, ttl_s: float | None = 60.0, *, rest_s: float = 0.0
+) -> tuple[Costs, Costs]:
+    """Return the costs of one more waiter and of one hand-over while ``size`` tasks wait: the means of ``sample``.
+
+    With ``rest_s``, the costs are read only after the server has had no request for that long.
+    """
     async with aio.connect(url, patience_s=30) as client:
         await client.session.listen()  # now, so that no waiter has to check its claim again because signals begin later
         herd = Herd(client, ttl_s)
         first = await herd.lock.acquire()
         for start in range(0, size, AT_ONCE):
             await herd.grow(min(AT_ONCE, size - start))
-        before = read()
+        before = await _at_rest(read, rest_s)
         await herd.grow(sample)
-        between = read()
+        between = await _at_rest(read, rest_s)
         await herd.hand_over(first, sample)
-        after = read()
+        after = await _at_rest(read, rest_s)
         await herd.scatter()
     return _each(before, between, sample), _each(between, after, sample)
+
+
+async def _at_rest(read: Read, rest_s: float) -> Costs:
+    costs = read()
+    while rest_s:
+        await asyncio.sleep(rest_s)
+        earlier, costs = costs, read()
+        if costs["requests"] == earlier["requests"]:
+            break
+    return costs
 
 
 def _each(before: Costs, after: Costs, sample: int) -> Costs:
