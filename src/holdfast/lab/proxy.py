@@ -18,6 +18,14 @@ Way = Literal["both", "up", "down"]
 """The direction of a fault: ``up`` is from the client to the server, ``down`` from the server to the client."""
 
 
+async def _read(reader: asyncio.StreamReader) -> bytes:
+    """Return the next data, or nothing if the connection has ended, whether by a close or by a reset."""
+    try:
+        return await reader.read(65536)
+    except OSError:
+        return b""
+
+
 class ProxiedConnection:
     """A client's connection to a proxy, together with the proxy's connection to the server."""
 
@@ -41,7 +49,7 @@ class ProxiedConnection:
             self.down.clear()
 
     async def upwards(self, reader: asyncio.StreamReader) -> None:
-        while data := await reader.read(65536):
+        while data := await _read(reader):
             self.carries_signals = (
                 self.carries_signals or b"SUBSCRIBE" in data or b"etcdserverpb.Watch" in data or b"LISTEN " in data
             )
@@ -60,7 +68,7 @@ class ProxiedConnection:
             self.server.close()
 
     async def downwards(self, reader: asyncio.StreamReader) -> None:
-        while data := await reader.read(65536):
+        while data := await _read(reader):
             self.answered.set()
             if self.swallows:
                 self.proxy.lost = data
