@@ -1,4 +1,4 @@
-"""A crowd of clients on a document store that gets slower with each request that it has to serve at once."""
+"""Clients that compete for one document: a crowd that slows its store, and a few whose writes are slow anyway."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from holdfast.engines.document.links import call_store
 from holdfast.engines.document.steps import Call, Pause
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import OutcomeUnknown, Unavailable
-from holdfast.model import NEVER_S, Claim, State
+from holdfast.model import NEVER_S, Claim, State, Turnstile
 from tests.support.document_clients import LOCK
 
 TTL_S, TIMEOUT_S = 15.0, 2.5
@@ -49,10 +49,18 @@ class Crowd:
             if (at := next(life, None)) is not None:
                 heapq.heappush(due, (at, number, life))
 
+    def _serve(self, call: Call) -> float:
+        """Return when the store answers a request that is sent now."""
+        self._free_at = max(self._free_at, self.now) + self._cost_s
+        return self._free_at
+
+    def _link(self, id: str) -> LinkOperations:
+        environment = Environment(lambda: self.now, lambda: 1e9 + self.now, self._random, id, self._ids.__next__)
+        return LinkOperations(environment, "", id, print)
+
     def _life(self) -> Life:
         id, engine = next(self._ids), self._engine
-        environment = Environment(lambda: self.now, lambda: 1e9 + self.now, self._random, id, self._ids.__next__)
-        link, claim = LinkOperations(environment, "", id, print), Claim(id, 1, TTL_S, id)
+        link, claim = self._link(id), Claim(id, 1, TTL_S, id)
         observed, state, renew_at = link.client.observed, State.GONE, 0.0
         while state is not State.ADMITTED:
             began = self.now
@@ -92,12 +100,43 @@ class Crowd:
                 reply = yield self.now + step.pause_s
                 continue
             assert isinstance(step, Call)
-            self._free_at = max(self._free_at, self.now) + self._cost_s
-            is_late = self._free_at > self.now + step.timeout_s
-            yield min(self._free_at, self.now + step.timeout_s)
+            answered_at = self._serve(step)
+            is_late = answered_at > self.now + step.timeout_s
+            yield min(answered_at, self.now + step.timeout_s)
             reply = call_store(self._engine.store, step)
             if is_late:
                 reply = (OutcomeUnknown if step.method == "write" else Unavailable)("timed out")
+
+
+class Readers(Crowd):
+    """Clients that enter and leave one queue all the time. A write waits for the disk, and takes ten reads."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(0.008, seed)
+        self.waits: list[float] = []
+
+    def _serve(self, call: Call) -> float:
+        return self.now + self._cost_s * (10 if call.method == "write" else 1) * (0.5 + self._random())
+
+    def _life(self) -> Life:
+        id, engine, shared = next(self._ids), self._engine, Turnstile("semaphore", "x", 100)
+        link = self._link(id)
+        while True:
+            claim, began = Claim(next(self._ids), 1, 60.0, id), self.now
+            enter, leave = engine.enter(shared, claim, False), engine.leave(shared, claim.id, False)
+            yield from self._run(link.call(replace(enter, give_up_at=NEVER_S), TIMEOUT_S))
+            self.waits.append(self.now - began)
+            yield self.now + 0.05 * self._random()
+            yield from self._run(link.call(replace(leave, give_up_at=NEVER_S), TIMEOUT_S))
+            yield self.now + 0.1 * self._random()
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_client_that_keeps_losing_gets_into_a_queue_that_others_write_all_the_time(seed: int) -> None:
+    readers = Readers(seed)
+    readers.run(5, most_s=200.0)
+    assert len(readers.waits) > 500
+    assert max(readers.waits) < 9.0  # the time after which a storm reports a waiter that is not in its queue
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])

@@ -34,6 +34,12 @@ SLOW_REQUESTS, MOST_SLOW_PAUSE_S = 16, 5.0
 The crowd's own retries may be what slows the backend. If the pauses did not grow with that, it would never recover.
 """
 
+STARVED_AFTER, STARVED_READS = 6, 12
+"""After this many conflicts in a slow backend, a pause lasts at most this many reads.
+
+A crowd slows reads too. If only writes are slow, long pauses just leave the document to the clients that keep winning.
+"""
+
 URGENT_ATTEMPTS = 4
 """How many times a release or a holder's renewal is retried at once after a conflict. Later pauses stay short, while
 those of other writes grow, so that it gets through a crowd.
@@ -194,6 +200,8 @@ class Documents:
             longest_s = read_s * 2 ** min(conflicts, 1 if is_urgent else 10)
             return until.pause(min(MOST_PAUSE_S, longest_s) * self._random())
         pause_s = min(MOST_SLOW_PAUSE_S, request_s * min(SLOW_REQUESTS, 4 << conflicts)) * self._random()
+        if conflicts > STARVED_AFTER:
+            pause_s = min(pause_s, STARVED_READS * read_s * self._random())
         until.extend(1 + pause_s / until.timeout_s)
         return until.pause(pause_s)
 
