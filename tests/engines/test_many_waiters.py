@@ -84,11 +84,13 @@ async def comes_true(condition: Callable[[], bool]) -> None:
 async def wait_for_all(url: str, count: int, waiting: Callable[[], None]) -> None:
     """Tasks of one client wait for as many locks, each held by another; then all of them enter."""
     names = [f"lock{number}" for number in range(count)]
+    # With the default TTL, 10,000 claims need 2,000 renewals a second, which a busy machine does not manage.
+    ttl: dict[str, Any] = {} if LONG in url else {"ttl_s": 60}
     async with aio.connect(url, patience_s=40) as other, aio.connect(url, patience_s=40) as client:
         held: list[aio.Lease] = []
         for start in range(0, count, 250):
-            held += await asyncio.gather(*(other.lock(name).acquire() for name in names[start : start + 250]))
-        waits = [asyncio.create_task(client.lock(name).acquire()) for name in names]
+            held += await asyncio.gather(*(other.lock(name, **ttl).acquire() for name in names[start : start + 250]))
+        waits = [asyncio.create_task(client.lock(name, **ttl).acquire()) for name in names]
         try:
             claim_states = client.session.claim_states
             await comes_true(
