@@ -18,6 +18,12 @@ from .work import Held, Work
 SETTLE_S = 6.0
 """Seconds to pause before measuring the baseline for a leak check. A cancelled call's timer can linger for 5 s."""
 
+SAMPLE_S = 0.5
+"""The longest pause between two measurements of something that seems to have grown.
+
+Each round of renewals may open connections for seconds. Rarer measurements could all miss the time between two rounds.
+"""
+
 REMOVED_S = 240.0
 """How many seconds the test waits for clients to delete a tenth of the server's expired entries.
 
@@ -139,7 +145,7 @@ class Soak:
             found = list(grown(before, now, operations, expiring=self.expiring, fields=fields))
             if not found or time.monotonic() >= until:
                 break
-            self.client.idle(pause_s := 2 * pause_s)
+            self.client.idle(pause_s := min(2 * pause_s, SAMPLE_S))
         self.figures.append(now)
         for one in found:
             self.problems.setdefault(one.limit.what, when + str(one))

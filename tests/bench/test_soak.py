@@ -7,13 +7,16 @@ import json
 import sys
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 
 from bench.soak import __main__ as command
-from bench.soak.limits import SHRUNK, Figures, grown
-from bench.soak.measure import LEASE_S, Cpu, Soaked, soak
+from bench.soak import measure
+from bench.soak.client import Own
+from bench.soak.limits import SHRUNK, Figures, Stored, grown
+from bench.soak.measure import LEASE_S, Cpu, Soak, Soaked, soak
 from bench.soak.sites import serving
 from bench.soak.work import PARTS, Timeouts, Work
 from holdfast.errors import Unavailable
@@ -79,6 +82,29 @@ def test_a_little_growth_is_none_and_more_is_named_for_each_figure() -> None:
         (one,) = grown(CALM, CALM._replace(**{field: getattr(CALM, field) + more}), 1000)
         assert one.after - one.before == more
     assert not list(grown(CALM, CALM._replace(expiring=1010), 1000, expiring=1.0))
+
+
+@pytest.mark.parametrize("leaked", [0, 4])
+def test_connections_that_each_renewal_opens_for_a_while_are_no_leak_and_hide_none(
+    monkeypatch: pytest.MonkeyPatch, leaked: int
+) -> None:
+    """On MySQL, a holder of many locks has seven more connections during most of the time between two renewals."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(measure, "time", clock)
+
+    def own() -> Own:
+        spare = 7 if clock.now % 5.2 < 4.2 else 0
+        return Own(CALM.memory_mb, CALM.objects, CALM.descriptors + spare + leaked, CALM.threads, Stored(0, 0))
+
+    def idle(seconds: float) -> None:
+        clock.now += seconds
+
+    site, client = mock.Mock(keeps_names=False, memory_mb=lambda: CALM.server_mb), mock.Mock(own=own, idle=idle)
+    for tenths in range(52):
+        clock.now = tenths / 10
+        one = Soak(site, client, PARTS["held"], command.PATIENCE_S)
+        one.compare(CALM, 1000)
+        assert list(one.problems) == ["the client's open descriptors"] * bool(leaked), tenths
 
 
 @pytest.mark.parametrize("engine", ["redis", "s3"])
