@@ -76,6 +76,11 @@ def test_a_signature_is_that_of_the_source() -> None:
     )
 
 
+def test_no_default_has_a_private_name(text: str) -> None:
+    assert "base: Any = celery.Task" in text
+    assert not re.findall(r" = _\w[\w.]*", text)
+
+
 def test_an_example_in_a_docstring_is_fenced() -> None:
     assert api.markdown("Use ``x``:\n\n    a\n\n      b\n\nDone.") == "Use `x`:\n\n```text\na\n\n  b\n```\n\nDone."
 

@@ -28,10 +28,17 @@ def value(module: Module, node: ast.expr) -> str:
     """Return the Python code to show for ``node``, the default value of a function parameter in ``module``.
 
     A named constant is replaced by its literal value. For example, ``TIMEOUT_S`` might be shown as ``2.0``.
+    A variable that holds the result of ``import_module`` is replaced by the module's name.
     """
+    if isinstance(node, ast.Attribute):
+        return f"{value(module, node.value)}.{node.attr}"
     named = module.find(node.id) if isinstance(node, ast.Name) else None
-    if named and isinstance(named.node, ast.Assign | ast.AnnAssign) and isinstance(named.node.value, ast.Constant):
-        return named.module.text(named.node.value)
+    if named and isinstance(named.node, ast.Assign | ast.AnnAssign):
+        match named.node.value:
+            case ast.Constant() as constant:
+                return named.module.text(constant)
+            case ast.Call(ast.Name("import_module"), [ast.Constant(str(imported))]):
+                return imported
     return module.text(node)
 
 
