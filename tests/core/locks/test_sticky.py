@@ -14,6 +14,8 @@ import pytest
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, StaleToken, Unavailable, sync
 from holdfast.core.locks import sticky
+from holdfast.core.locks.kept_lease import KeptLease
+from holdfast.engines.memory import MemoryLink
 from holdfast.hooks import Event
 from tests.support.apis import Api, go, held
 
@@ -27,6 +29,11 @@ def holders(hf: Any, name: str = "x") -> int:
     """Return how many claims the engine has for this name."""
     queues = [queue for queue in hf.engine.queues.values() if queue.turnstile.name == name]
     return sum(len(queue.claims) for queue in queues)
+
+
+def take_from_engine(hf: Any, claim_state: Any) -> None:
+    """Remove a claim without telling its client."""
+    MemoryLink(hf.engine).call(hf.engine.leave(claim_state.turnstile, claim_state.claim.id, True), 1.0)
 
 
 # -- keeping
@@ -481,6 +488,63 @@ def test_one_that_gives_up_waiting_here_holds_up_nobody() -> None:
         await first.release()
         await (await patient).release()
         assert holders(hf) == 1
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.parametrize("waiters", [1, 3])
+@pytest.mark.parametrize("when", ["before it wakes", "after it has woken"])
+def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(
+    monkeypatch: pytest.MonkeyPatch, when: str, waiters: int
+) -> None:
+    async def scenario(hf: Any) -> None:
+        lock, steps = hf.lock("x", sticky=True), []
+        first = await lock.acquire()
+        (kept,) = hf.session.claim_states.values()
+        take_kept = hf.session.sticky_leases._take_kept
+
+        async def lose_and_take(*arguments: Any) -> bool:
+            hf.session.renewer.lose(kept, "as another thread may find out at this moment")
+            return await take_kept(*arguments)
+
+        async def turn(number: int) -> None:
+            async with lock:
+                steps.append(number)
+                for _ in range(20):
+                    await asyncio.sleep(0)
+                steps.append(number)
+
+        turns = asyncio.gather(*map(turn, range(waiters)))
+        await hf.clock.advance(0)
+        await first.release()
+        take_from_engine(hf, kept)
+        if when == "before it wakes":
+            hf.session.renewer.lose(kept, "a renewal was refused")
+        else:
+            monkeypatch.setattr(hf.session.sticky_leases, "_take_kept", lose_and_take)
+        await asyncio.wait_for(turns, 30)
+        assert steps == sorted(2 * [*range(waiters)])
+
+    Api("aio").run(scenario)
+
+
+def test_a_lease_that_is_lost_just_after_a_late_renewal_holds_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(hf: Any) -> None:
+        lock, keep = hf.lock("x", sticky=True, cancel_on_lost=False), KeptLease.keep
+        await take(lock)
+        with hf.engine.unavailable(op="renew"):
+            await hf.clock.advance(11)
+
+        def lose_and_keep(kept_lease: KeptLease, claim_state: Any) -> None:
+            monkeypatch.undo()
+            take_from_engine(hf, claim_state)
+            hf.session.renewer.lose(claim_state, "as another thread may find out at this moment")
+            keep(kept_lease, claim_state)
+
+        monkeypatch.setattr(KeptLease, "keep", lose_and_keep)
+        with pytest.raises(LeaseLost):
+            await take(lock)
+        assert await lock.try_acquire() is not None
 
     Api("aio").run(scenario)
 

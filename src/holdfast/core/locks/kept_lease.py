@@ -120,8 +120,10 @@ class KeptLease:
         """Make ``claim_state`` the kept lease."""
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
-        if claim_state.wanted:
-            # That signal came before this observer was set.
+        # Either of these may have happened while the lease was not kept.
+        if claim_state.ended:
+            self.on_ended(claim_state)
+        elif claim_state.wanted:
             self.on_wanted(claim_state)
 
     def suits(self, spec: LockSpec) -> bool:
@@ -157,10 +159,14 @@ class KeptLease:
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Forget the lease, so that the next user gets a new one."""
+        """Forget the lease, so that the next user gets a new one. A user that has not taken it yet keeps its turn."""
         with self._session.mutex:
-            if self.claim_state is claim_state:
+            if self.claim_state is not claim_state:
+                return
+            if self.user is None or getattr(self.user, "claim_state", None) is claim_state:
                 self._pass_on(None)
+            else:
+                self.drop()
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
         """End a use. Return None if the lease is kept, or else the lease for the caller to release."""
