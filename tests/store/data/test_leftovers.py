@@ -58,6 +58,21 @@ def test_a_write_that_has_outvoted_a_leftover_with_a_token_survives_the_next_out
     assert Program(store.nodes, store.map, 3).get() == b"new"
 
 
+@pytest.mark.parametrize("verb", ["get", "get with a token", "incr", "repair"])
+def test_a_leftover_with_a_token_loses_against_the_last_copy_of_a_later_write(verb: str) -> None:
+    store = Store()
+    with_a_leftover(store, "a second loss")
+    (between,) = {*"abc"} - {store.first, store.last}
+    put(store.nodes, store.map, "k", b"1", store.nodes.now_ms() * 1000, between)  # the lost node had the other copy
+    program = Program(store.nodes, store.map, 2)
+    if verb == "incr":
+        program.call("incr", 1, None)
+    elif verb != "repair":
+        assert program.call("get", None if verb == "get" else 9) == b"1"
+    store.repair()
+    assert store.nodes.holders(store.map, "k") == dict.fromkeys("abc", b"2" if verb == "incr" else b"1")
+
+
 def test_one_node_whose_clock_was_ahead_does_not_outvote_two_that_answer() -> None:
     store = Store()
     nodes = store.nodes
