@@ -67,6 +67,7 @@ class Capabilities:
     token_survives_failover: bool
     """Whether fencing tokens keep increasing after a failover to a replica."""
     token_source: str
+    """How the engine makes its fencing tokens, in words."""
     min_ttl_s: float
     max_value_bytes: int
     ttl_s: float | None = None
@@ -75,9 +76,8 @@ class Capabilities:
 
     The length comes from the session's timeout: a lease lasts until it is released or the session ends. It cannot be
     handed to another process.
-
-    The client gets the signal UNSURE as soon as its session may have ended, and GONE when it certainly has.
     """
+    # Such a client gets the signal UNSURE as soon as its session may have ended, and GONE when it certainly has.
     tied: bool = False
     """Whether the server also ends a client's leases when that client's connection for signals breaks.
 

@@ -12,8 +12,8 @@ from .source import Definition, Function, Module
 SPECIAL = ("__call__", "__getitem__", "__contains__", "__len__", "__iter__")
 """The special methods that are listed beside the public ones."""
 
-INTERNAL = re.compile(r"\bSession\b|^stored_preference")
-"""Matches the signatures of members that only other parts of holdfast use."""
+INTERNAL = re.compile(r"\bSession\b|^(stored_preference|get_backend_timeout|make_and_validate_key)")
+"""Matches the signatures of members that only other parts of holdfast, or a framework, use."""
 
 INDENTED = re.compile(r"(?<=\n\n)(?: {4}.*(?:\n+|$))+")
 
@@ -21,7 +21,7 @@ INDENTED = re.compile(r"(?<=\n\n)(?: {4}.*(?:\n+|$))+")
 def markdown(doc: str) -> str:
     """Return a docstring as Markdown. Its indented examples become fenced blocks."""
     fenced = INDENTED.sub(lambda block: f"```text\n{textwrap.dedent(block[0]).strip()}\n```\n\n", doc)
-    return re.sub(r"(?<!`)``(?!`)", "`", fenced).strip()
+    return re.sub(r"(?<!`)``(?!`)", "`", fenced).replace("::\n", ":\n").strip()
 
 
 def value(module: Module, node: ast.expr) -> str:

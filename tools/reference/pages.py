@@ -96,6 +96,7 @@ SECTIONS = {
         "Tests": ["testing: client aio_client FakeClient* AsyncFakeClient* Clock* AsyncClock* ScriptedEngine* Fault*"],
         "Engines": [
             "engines.postgres: Postgres",
+            "engines.document.stores.mysql: MySqlStore",
             "engines.document.stores.mongodb: MongoStore",
             "engines.document.stores.dynamodb: DynamoStore",
             "engines.document.stores.s3: S3Store",
@@ -106,6 +107,10 @@ SECTIONS = {
 }
 
 ONLY = {
+    "Capabilities": [
+        *("engine", "scope", "fair", "weighted", "cells", "groups", "survives_restart", "token_survives_failover"),
+        *("token_source", "min_ttl_s", "max_value_bytes", "ttl_s"),
+    ],
     "Clock": ["now", "advance"],
     "AsyncClock": ["now", "advance"],
     "Claim": ["id", "weight", "ttl_s", "owner", "payload"],
@@ -113,7 +118,8 @@ ONLY = {
     "Fault": [],
     "ScriptedEngine": ["unavailable", "available"],
     "StoreMap": ["name", "nodes", "replicas", "write", "read", "partitions", "epoch", "strict", "moving", "partition"],
-    **{name: [] for name in ("LeaderScheduler", "Postgres", "MongoStore", "DynamoStore", "S3Store", "KubernetesStore")},
+    **{name: [] for name in ("LeaderScheduler", "Postgres")},
+    **{f"{name}Store": [] for name in ("MySql", "Mongo", "Dynamo", "S3", "Kubernetes")},
 }
 """For some classes, the only members to show in the reference documentation. Their other members are called only by
 holdfast or by a framework, not by users.

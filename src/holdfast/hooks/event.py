@@ -25,6 +25,7 @@ NOT_HELD = ("gave_up", "refused")
 """The kinds of event that report a failed attempt to acquire a lock."""
 
 KINDS = ("waiting", *NOT_HELD, "held", "renewed", "unsure", "wanted", *ENDS)
+"""All kinds of event."""
 
 AT_MOST_ONCE = ("waiting", "held", "wanted")
 ONLY_WHILE_HELD = ("renewed", "wanted")

@@ -24,7 +24,7 @@ and one is paused.
   holdfast demo
   holdfast demo --engine redis://localhost
 
-The workers share a few thousand real files. When a fifth of the files is recorded, one worker is killed in the middle
+The workers share the library's real files. When a fifth of the files is recorded, one worker is killed in the middle
 of its work. When two fifths are recorded, another worker is paused until its lease has expired. The others take over
 the work of both. When the paused worker wakes up, its late results are refused. At the end, every record is compared
 with a digest that was computed in one process.
