@@ -7,9 +7,11 @@ import linecache
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import FrameType
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -166,3 +168,49 @@ def test_an_interrupt_between_any_two_lines_of_a_sticky_taking_keeps_it_from_nob
     while interrupt_sticky_block(at, wanted):
         at += 1
     assert at > 40
+
+
+def interrupt_sticky_release(at: int, *, is_due: bool, is_lost: bool) -> bool:
+    """Whether a release with a thread waiting behind it has that many lines. The renewer finishes it late."""
+    engine, postponed = MemoryEngine(), list[Any]()
+    with sync.Client(engine) as hf, ThreadPoolExecutor(1) as thread:
+        lock, renewer = hf.lock("x", sticky=True), hf.session.renewer
+        first = lock.acquire()
+        use: Any = first._claim_state
+        second = thread.submit(lock.acquire, timeout_s=20)
+        eventually(lambda: use.kept_lease.queue)
+        if is_due:
+            use.kept_lease.yield_at = 0.0
+        tracer, before = Tracer(at), sys.gettrace()
+        with mock.patch.object(renewer, "orphan", lambda *given: postponed.append(given)):
+            try:
+                sys.settrace(tracer)
+                first.release()
+            except KeyboardInterrupt:
+                if not postponed:  # the release has not begun, or is complete
+                    first.release()
+            finally:
+                sys.settrace(before)
+        if use.kept_lease.user is use and is_lost:
+            engine.blocking_link().call(engine.leave(LOCK, use.claim_state.claim.id, True), 1.0)
+            renewer.lose(use.claim_state, "the test took it away")
+        elif use.kept_lease.user is not use and not is_due:
+            second.result()
+        for given in postponed:
+            renewer.orphan(*given)
+        lease = second.result()
+        eventually(lambda: use.ended)
+        assert lease.is_held, f"line {at}"
+        lease.release()
+    gc.collect()  # a coroutine that never began would otherwise warn in a later test
+    return tracer.left < 0
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited:RuntimeWarning")
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize("is_due", [False, True])
+def test_an_interrupted_sticky_release_leaves_the_lock_to_the_next_thread(is_due: bool, is_lost: bool) -> None:
+    at = 0
+    while interrupt_sticky_release(at, is_due=is_due, is_lost=is_lost):
+        at += 1
+    assert at > 20

@@ -1,8 +1,8 @@
 """The state of sticky locks: which thread or task uses the kept lease, and which ones wait. No I/O.
 
-One mutex protects all of it, and is only held briefly. Code that passes the lock on must assign ``KeptLease.user``
-last. If a KeyboardInterrupt strikes halfway, the lock then still belongs to the interrupted caller, and the finalizer
-of its lease object releases it.
+One mutex protects all of it, and is only held briefly. The lock passes on at the moment when ``KeptLease.user`` is
+assigned. If a KeyboardInterrupt strikes before or after that, the renewer calls `KeptLease.end_use` for the interrupted
+caller, which finishes the job.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ _terms = attrgetter("ttl_s", "renew", "max_hold_s")
 class StickyUse:
     """One acquisition of a sticky lock. Many of them can share one lease."""
 
-    __slots__ = ("abandoned_watch", "claim_state", "handle", "is_ending", "kept_lease", "life", "mailbox", "over")
+    __slots__ = (
+        "abandoned_watch", "claim_state", "handle", "is_ending", "kept_lease", "leaves_lease", "life", "mailbox", "over"
+    )  # fmt: skip
 
     kept_lease: KeptLease
     mailbox: Mailbox
@@ -37,6 +39,8 @@ class StickyUse:
         self.over = "not begun"
         # Whether the renewer has been asked to end this use, after an interrupt of `acquire()` or `release()`.
         self.is_ending = False
+        # Whether the lease passes on together with the turn. If so, this use must not release it after that.
+        self.leaves_lease = False
         self.handle: object = None  # a weak reference to the user's lease, whose callback ends this use
         self.life: LeaseLife | None = None
         # Set if the holder ends without a release. It warns if other clients wait.
@@ -120,7 +124,7 @@ class KeptLease:
         """Make ``claim_state`` the kept lease."""
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
-        # Either of these may have happened while the lease was not kept.
+        # The lease may have ended, or become wanted, while it was not kept.
         if claim_state.ended:
             self.on_ended(claim_state)
         elif claim_state.wanted:
@@ -174,12 +178,15 @@ class KeptLease:
             claim_state = use.claim_state
             if use.over:
                 return None
-            if self.user is not use or claim_state.ended:
-                # The caller's release then raises `LeaseLost` if the lease was lost.
-                return claim_state
-            now = self._session.runtime.now()
-            is_extended = claim_state.extenders is not None  # so it no longer ends as its options say
-            if self.claim_state is not claim_state or now >= self.yield_at or is_extended or claim_state.is_over(now):
+            if self.user is not use:
+                if not use.leaves_lease:
+                    return claim_state  # whose release raises `LeaseLost` if the lease was lost
+                if self.user is None and self.claim_state is claim_state:
+                    self._pass_on(claim_state)  # the interrupted call may not have scheduled its release
+                use.over = "released"
+                return None
+            use.leaves_lease = self._may_stay(claim_state)
+            if not use.leaves_lease:
                 self._pass_on(None)
                 return claim_state
             claim_state.hold_until = NEVER_S
@@ -195,6 +202,13 @@ class KeptLease:
             mailbox.post(Signal(model.NUDGE))
         return None
 
+    def _may_stay(self, claim_state: ClaimState) -> bool:
+        """Return whether a lease can be kept after its present use."""
+        now = self._session.runtime.now()
+        is_extended = claim_state.extenders is not None  # so it no longer ends as its options say
+        is_over = claim_state.ended or claim_state.is_over(now)
+        return self.claim_state is claim_state and now < self.yield_at and not (is_extended or is_over)
+
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
         """End a failed attempt. Return its claim if that cannot be reused: the caller must withdraw it."""
         with self._session.mutex:
@@ -206,6 +220,7 @@ class KeptLease:
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
                     return unkept or claim_state
+                use.leaves_lease = True
                 self._pass_on(claim_state)
             else:
                 with contextlib.suppress(ValueError):

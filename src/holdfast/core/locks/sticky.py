@@ -237,6 +237,6 @@ def _abandon(session: Session, use: StickyUse, _: object = None) -> None:
         if not hasattr(use, "claim_state"):
             # `acquire()` was interrupted before it had a claim, and the use may still be in the queue.
             session.renewer.orphan(None, functools.partial(use.kept_lease.cancel_use, use))
-        elif not use.claim_state.ended:
+        elif not use.claim_state.ended or use.kept_lease.user is use:
             session.renewer.orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))
     use.handle = None
