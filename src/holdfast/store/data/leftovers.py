@@ -39,9 +39,9 @@ def sift(
                 return holders
             # If no quorum is left to ask, one node is proof enough if a comparison would have brought it the value.
             times_ms = ages.by_one_clock(compared_ms)
-            empty_ms = max((times_ms[name] for name in others if _began_anew(records[name], newest)), default=0)
+            anew_ms = max((times_ms[name] for name in others if _began_anew(records[name], newest)), default=0)
             is_dated = len(sets) == 1 and newest.stamp.counter > LEAST_DATED
-            if not (is_dated and holders <= lagging(times_ms) and empty_ms - written_ms > GRACE_MS // 2):
+            if not (is_dated and holders <= lagging(times_ms) and anew_ms - written_ms > GRACE_MS // 2):
                 return holders
         for name in holders:
             del records[name]
@@ -51,7 +51,8 @@ def sift(
 def _began_anew(record: Record, doubted: Record) -> bool:
     """Return whether ``record`` is what a node can have after it purged the tombstone of ``doubted``.
 
-    A record with a token does not count: it may be a write that a later read with a higher token has fenced off.
+    It may also be an unconfirmed write from before a read raised the token of ``doubted``. Without a token of its own,
+    such a write may take effect at any later time. With one, it must stay fenced off.
     """
     return record.stamp == NONE or (record.stamp.token == 0 and record.stamp.counter > doubted.stamp.counter)
 
