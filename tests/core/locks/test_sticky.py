@@ -318,6 +318,20 @@ def test_a_lost_one_ends_the_taking_and_the_next_asks_anew(api: Api) -> None:
     api.run(scenario)
 
 
+def test_asking_for_missed_signals_does_not_prolong_one_without_renewals(api: Api) -> None:
+    """Behind a pooler of PostgreSQL, a client asks five times a second."""
+
+    async def scenario(hf: Any) -> None:
+        lease = await go(hf.lock("x", sticky=True, ttl_s=6, renew=False).acquire())
+        for _ in range(7):
+            hf.session.resync()
+            await go(hf.clock.advance(1))
+        assert lease.state == "LOST"
+        assert await go(hf.other().lock("x").try_acquire()) is not None
+
+    api.run(scenario)
+
+
 def test_a_kept_one_ends_like_any_lease_where_it_cannot_be_renewed(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         lock = hf.lock("x", sticky=True)

@@ -107,7 +107,7 @@ class Renewer(ClaimRegistry):
                 continue  # its `enter` is under way, and a renewal that overtook it would be answered "gone"
             if not claim_state.admitted:
                 claim_state.check_at = now
-            elif claim_state.observer is not None:
+            elif claim_state.observer is not None and claim_state.is_renewed:
                 # The signal that another client waits may be lost. The reply to a renewal says so too.
                 claim_state.due = min(claim_state.due, now)
             else:
