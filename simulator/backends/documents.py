@@ -47,7 +47,6 @@ CONSTANTS: Choices = {
         "cells.CELL_KNOWN_S": (0.0, 100.0),
         "contents.RECENT": (1, 2),
         "documents.MOST_PAUSE_S": (0.05,),
-        "documents.STARVED_AFTER": (0,),
         "documents.URGENT_ATTEMPTS": (1,),
         "engine.RENEWALS_AT_ONCE": (1, 2),
         "following.LEFT_KEPT": (0, 1),
