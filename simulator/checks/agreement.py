@@ -31,6 +31,8 @@ MESSAGES = 8
 RECONNECT_S = 3.0
 """How long a client may need to notice that its connection for signals is broken, and to open another."""
 
+FITS = "fits, but is not admitted"
+
 Queues = Mapping[str, Snapshot]
 
 
@@ -41,6 +43,8 @@ class Difference(NamedTuple):
     who: str
     what: str
     settle_s: float
+    turn: int = 0
+    """Tells apart the free moments of a lock, since another client may hold it between two comparisons."""
 
 
 def prompt_s(plan: Plan, backend: Backend | type[Backend]) -> float:
@@ -65,6 +69,10 @@ class Agreement:
         self._prompt_s = prompt_s(environment.plan, backend)
         self._settle_s = settle_s(environment.plan)
         self._since: dict[Difference, float] = {}
+
+    def _turns(self, address: str) -> int:
+        """Return how often a lock has been acquired so far."""
+        return sum(event["what"] == "own" and event["key"] == address for event in self.environment.events)
 
     def probe(self) -> float:
         """Compare now. Return the time at which the first difference would become a violation."""
@@ -97,7 +105,9 @@ class Agreement:
                     if kind := _differs(mine, live.get(mine.claim.id), queues.get(mine.turnstile.address)):
                         # A holder needs no signal and no reply: its lease ends unless a renewal confirms it.
                         within_s = mine.claim.ttl_s + self._prompt_s if mine.admitted else self._settle_s
-                        yield Difference(kind, host.name, mine.claim.id, within_s)
+                        is_free = kind == FITS and mine.turnstile.capacity == 1
+                        turn = self._turns(mine.turnstile.address) if is_free else 0
+                        yield Difference(kind, host.name, mine.claim.id, within_s, turn)
             yield from self._forgotten(host, self._touched(queues, live))
             yield from self._more(host, queues)
 
@@ -132,7 +142,7 @@ def _differs(mine: ClaimState, theirs: ClaimView | None, queue: Snapshot | None)
     ahead = [claim for claim in queue.claims[: queue.claims.index(theirs)] if claim.remaining_s > 0]
     load = sum(claim.weight for claim in ahead)
     if all(claim.admitted for claim in ahead) and load + theirs.weight <= mine.turnstile.capacity:
-        return "fits, but is not admitted"
+        return FITS
     return ""
 
 

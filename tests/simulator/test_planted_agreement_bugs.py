@@ -132,3 +132,12 @@ def test_a_planted_disagreement_is_found(protocol: str, plant: Callable[[Patch],
         seed = next((seed for seed in range(begin, begin + 3000) if kind in found(protocol, seed)), None)
     assert seed is not None
     assert not found(protocol, seed), "without the bug, the same seed is fine"
+
+
+@pytest.mark.slow
+def test_a_lock_that_is_free_at_each_comparison_but_held_between_them_shows_no_difference() -> None:
+    try:
+        real_redis.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    assert run(plan_of("election@quorum", 93)).violations == []
