@@ -9,6 +9,7 @@ import gc
 import inspect
 import threading
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -559,6 +560,41 @@ def test_a_lease_that_is_lost_just_after_a_late_renewal_holds_up_nobody(monkeypa
         with pytest.raises(LeaseLost):
             await take(lock)
         assert await lock.try_acquire() is not None
+
+    Api("aio").run(scenario)
+
+
+def test_a_failed_attempt_that_is_interrupted_does_not_take_the_lease_from_the_next_here() -> None:
+    async def scenario(hf: Any) -> None:
+        lock, pass_on = hf.lock("x", sticky=True), KeptLease._pass_on
+        first = await lock.acquire()
+        use, second = first._claim_state, asyncio.ensure_future(lock.acquire())
+        await hf.clock.advance(0)
+
+        def pass_on_and_interrupt(*arguments: Any) -> None:
+            pass_on(*arguments)
+            raise KeyboardInterrupt
+
+        with mock.patch.object(KeptLease, "_pass_on", pass_on_and_interrupt), pytest.raises(KeyboardInterrupt):
+            use.kept_lease.cancel_use(use)
+        lease = await second
+        await first.release()
+        assert lease.is_held
+        await lease.release()
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.filterwarnings("ignore:a lease on:ResourceWarning")
+def test_a_wanted_one_is_given_up_though_an_interrupt_kept_that_from_being_scheduled() -> None:
+    async def scenario(hf: Any) -> None:
+        lease = await hf.lock("x", sticky=True, ttl_s=60).acquire()
+        lease._claim_state.kept_lease.yield_at = hf.clock.now() + 1
+        interrupt = mock.patch.object(KeptLease, "schedule_release", side_effect=KeyboardInterrupt)
+        with interrupt, pytest.raises(KeyboardInterrupt):
+            await lease.release()
+        await hf.clock.advance(2)
+        assert holders(hf) == 0
 
     Api("aio").run(scenario)
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast.store.data.record import ABSENT, GRACE_MS, HELD_MS
-from holdfast.store.data.requests import ChangeState
+from holdfast.store.data.record import ABSENT, GRACE_MS, HELD_MS, Record, WriteStamp
+from holdfast.store.data.requests import ChangeState, WriteRecords
 from holdfast.store.maintenance.status import status_of
-from tests.support.store_access import BEGIN_S, put
+from tests.support.store_access import BEGIN_S, place, put
 from tests.support.store_programs import GRACE_S, Program, Store
 
 
@@ -71,6 +71,16 @@ def test_a_leftover_with_a_token_loses_against_the_last_copy_of_a_later_write(ve
         assert program.call("get", None if verb == "get" else 9) == b"1"
     store.repair()
     assert store.nodes.holders(store.map, "k") == dict.fromkeys("abc", b"2" if verb == "incr" else b"1")
+
+
+def test_a_later_write_with_a_lower_token_stays_fenced_off() -> None:
+    """The nodes look the same if the value was never deleted, and a read has raised its token above that write's."""
+    store = Store()
+    with_a_leftover(store, "a second loss")
+    (between,) = {*"abc"} - {store.first, store.last}
+    late = Record(WriteStamp(3, store.nodes.now_ms() * 1000, 7), b"1")
+    store.nodes.do(between, WriteRecords(store.map.origin, [(place(store.map, "k"), late)]))
+    assert Program(store.nodes, store.map, 2).get() == b"5"
 
 
 def test_one_node_whose_clock_was_ahead_does_not_outvote_two_that_answer() -> None:
