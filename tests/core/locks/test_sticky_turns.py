@@ -1,0 +1,214 @@
+"""The threads and tasks of one client use a sticky lock one at a time, in the order in which they came."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import threading
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from holdfast import AcquireTimeout, LeaseLost, sync
+from holdfast.core.locks import sticky
+from holdfast.core.locks.kept_lease import KeptLease
+from tests.support.apis import Api
+from tests.support.sticky import holders, take, take_from_engine
+
+
+def test_tasks_of_one_process_take_turns_in_the_order_they_came() -> None:
+    async def scenario(hf: Any) -> None:
+        lock, order = hf.lock("x", sticky=True), []
+
+        async def turn(number: int) -> None:
+            async with lock:
+                order.append(number)
+                await asyncio.sleep(0)
+
+        await asyncio.gather(*(turn(number) for number in range(20)))
+        assert order == list(range(20))
+        assert holders(hf) == 1
+
+    Api("aio").run(scenario)
+
+
+def test_others_come_between_the_tasks_of_one_process() -> None:
+    async def scenario(hf: Any) -> None:
+        order: list[str] = []
+
+        async def turns(client: Any, name: str) -> None:
+            async def turn() -> None:
+                async with client.lock("x", sticky=True):
+                    order.append(name)
+                    await asyncio.sleep(0.001)
+
+            await asyncio.gather(*(turn() for _ in range(5)))
+
+        await asyncio.gather(turns(hf, "a"), turns(hf.other(), "b"))
+        assert "".join(order) in ("ab" * 5, "ba" * 5), order
+
+    Api("aio").run(scenario)
+
+
+def test_one_that_gives_up_waiting_here_holds_up_nobody() -> None:
+    async def scenario(hf: Any) -> None:
+        lock = hf.lock("x", sticky=True)
+        first = await lock.acquire()
+        timed, cancelled, patient = (asyncio.ensure_future(lock.acquire(timeout_s=s)) for s in (1, 30, 40))
+        await hf.clock.advance(2)
+        with pytest.raises(AcquireTimeout, match="another thread or task of this client"):
+            await timed
+        cancelled.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await cancelled
+        await first.release()
+        await (await patient).release()
+        assert holders(hf) == 1
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.parametrize("waiters", [1, 3])
+@pytest.mark.parametrize("when", ["before it wakes", "after it has woken"])
+def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(
+    monkeypatch: pytest.MonkeyPatch, when: str, waiters: int
+) -> None:
+    async def scenario(hf: Any) -> None:
+        lock, steps = hf.lock("x", sticky=True), []
+        first = await lock.acquire()
+        (kept,) = hf.session.claim_states.values()
+        take_kept = hf.session.sticky_leases._take_kept
+
+        async def lose_and_take(*arguments: Any) -> bool:
+            hf.session.renewer.lose(kept, "as another thread may find out at this moment")
+            return await take_kept(*arguments)
+
+        async def turn(number: int) -> None:
+            async with lock:
+                steps.append(number)
+                for _ in range(20):
+                    await asyncio.sleep(0)
+                steps.append(number)
+
+        turns = asyncio.gather(*map(turn, range(waiters)))
+        await hf.clock.advance(0)
+        await first.release()
+        take_from_engine(hf, kept)
+        if when == "before it wakes":
+            hf.session.renewer.lose(kept, "a renewal was refused")
+        else:
+            monkeypatch.setattr(hf.session.sticky_leases, "_take_kept", lose_and_take)
+        await asyncio.wait_for(turns, 30)
+        assert steps == sorted(2 * [*range(waiters)])
+
+    Api("aio").run(scenario)
+
+
+def test_a_lease_that_is_lost_just_after_a_late_renewal_holds_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(hf: Any) -> None:
+        lock, keep = hf.lock("x", sticky=True, cancel_on_lost=False), KeptLease.keep
+        await take(lock)
+        with hf.engine.unavailable(op="renew"):
+            await hf.clock.advance(11)
+
+        def lose_and_keep(kept_lease: KeptLease, claim_state: Any) -> None:
+            monkeypatch.undo()
+            take_from_engine(hf, claim_state)
+            hf.session.renewer.lose(claim_state, "as another thread may find out at this moment")
+            keep(kept_lease, claim_state)
+
+        monkeypatch.setattr(KeptLease, "keep", lose_and_keep)
+        with pytest.raises(LeaseLost):
+            await take(lock)
+        assert await lock.try_acquire() is not None
+
+    Api("aio").run(scenario)
+
+
+def test_a_failed_attempt_that_is_interrupted_does_not_take_the_lease_from_the_next_here() -> None:
+    async def scenario(hf: Any) -> None:
+        lock, pass_on = hf.lock("x", sticky=True), KeptLease._pass_on
+        first = await lock.acquire()
+        use, second = first._claim_state, asyncio.ensure_future(lock.acquire())
+        await hf.clock.advance(0)
+
+        def pass_on_and_interrupt(*arguments: Any) -> None:
+            pass_on(*arguments)
+            raise KeyboardInterrupt
+
+        with mock.patch.object(KeptLease, "_pass_on", pass_on_and_interrupt), pytest.raises(KeyboardInterrupt):
+            use.kept_lease.cancel_use(use)
+        lease = await second
+        await first.release()
+        assert lease.is_held
+        await lease.release()
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.filterwarnings("ignore:a lease on:ResourceWarning")
+def test_a_wanted_one_is_given_up_though_an_interrupt_kept_that_from_being_scheduled() -> None:
+    async def scenario(hf: Any) -> None:
+        lease = await hf.lock("x", sticky=True, ttl_s=60).acquire()
+        lease._claim_state.kept_lease.yield_at = hf.clock.now() + 1
+        interrupt = mock.patch.object(KeptLease, "schedule_release", side_effect=KeyboardInterrupt)
+        with interrupt, pytest.raises(KeyboardInterrupt):
+            await lease.release()
+        await hf.clock.advance(2)
+        assert holders(hf) == 0
+
+    Api("aio").run(scenario)
+
+
+def test_the_next_here_asks_where_the_one_who_asked_gives_up() -> None:
+    async def scenario(hf: Any) -> None:
+        theirs = await hf.other().lock("x").acquire()
+        lock = hf.lock("x", sticky=True)
+        timed, cancelled, patient = (asyncio.ensure_future(lock.acquire(timeout_s=s)) for s in (1, 30, 40))
+        await hf.clock.advance(2)
+        with pytest.raises(AcquireTimeout):
+            await timed
+        await hf.clock.advance(0)
+        cancelled.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await cancelled
+        await hf.clock.advance(0)
+        await theirs.release()
+        assert (await patient).state == "HELD"
+        assert holders(hf) == 1
+
+    Api("aio").run(scenario)
+
+
+def test_one_that_is_thrown_away_while_it_waits_here_holds_up_nobody() -> None:
+    """As two interrupts in a row leave it."""
+
+    async def scenario(hf: Any) -> None:
+        lock, sticky_leases = hf.lock("x", sticky=True), hf.session.sticky_leases
+        first = lock.acquire()
+        turn = sticky.StickyUse()
+        handle = sync.StickyLease(hf.session, turn)
+        assert not sticky_leases._join(turn, lock._spec)
+        del handle
+        gc.collect()
+        hf.clock.advance(0)
+        first.release()
+        with lock as lease:
+            assert lease.is_held
+
+    Api("sync").run(scenario)
+
+
+def test_a_handle_may_be_released_by_another_thread() -> None:
+    async def scenario(hf: Any) -> None:
+        lock = hf.lock("x", sticky=True)
+        lease = lock.acquire()
+        thread = threading.Thread(target=lease.release)
+        thread.start()
+        thread.join()
+        assert lease.state == "RELEASED"
+        with hf.engine.unavailable(), lock as again:
+            assert again.is_held
+
+    Api("sync").run(scenario)
