@@ -273,7 +273,7 @@ BUGS = {
         "elif (stored := assignment.stored_preference(member_id)) and change(stored) == stored:", range(4168, 20_000),
     ),
     "uneven loads move nothing": Bug(
-        "balancing", "balanced: overloaded", loads.LoadReporter, "check", "if assigner.known.is_uneven()", "if False"
+        "balancing", "balanced: overloaded", loads.LoadReporter, "_store", "if assigner.known.is_uneven()", "if False"
     ),
 }  # fmt: skip
 

@@ -60,11 +60,19 @@ async def owners(session: Session, group: Turnstile, timeout_s: float | None) ->
     return {partition: queue.admitted[0].owner for partition, queue in enumerate(found) if queue.admitted}
 
 
-class Assigner(PartitionObserver):
-    """An observer that also makes new assignments."""
+class AssignmentBusy(Exception):
+    """Another holds the assignment's lock, and the caller cannot wait for it. Nothing was written."""
 
-    def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox) -> None:
+
+class Assigner(PartitionObserver):
+    """An observer that also makes new assignments.
+
+    Unless it ``waits`` for the lock, `change` and `store_loads` raise `AssignmentBusy`.
+    """
+
+    def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox, *, waits: bool) -> None:
         super().__init__(session, group, mailbox)
+        self._waits = waits
         engine = session.engine.capabilities
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
@@ -105,15 +113,11 @@ class Assigner(PartitionObserver):
 
     async def change(self, change: Callable[[Assignment], Assignment], why: str) -> None:
         """Under the lock, apply ``change`` to the assignment and make the next one. ``why`` goes into its history."""
-        claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
-        await leases.acquire(self._session, claim_state, Queue(), None)
-        await self._assign(claim_state, change, why)
+        await self._assign(await self._acquire(), change, why)
 
     async def store_loads(self, loads: Mapping[int, float | None]) -> None:
         """Store loads, by partition. No partition moves, and the epoch stays."""
-        session = self._session
-        claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
-        await leases.acquire(session, claim_state, Queue(), None)
+        session, claim_state = self._session, await self._acquire()
         try:
             opening = await cells.open_cell(session, self._group.address, claim_state)
             assignment = loaded(opening.value, self._group.capacity)
@@ -125,6 +129,14 @@ class Assigner(PartitionObserver):
         finally:
             with contextlib.suppress(LeaseLost):
                 await session.release(claim_state)
+
+    async def _acquire(self) -> ClaimState:
+        claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
+        if self._waits:
+            await leases.acquire(self._session, claim_state, Queue(), None)
+        elif not await leases.try_acquire(self._session, claim_state):
+            raise AssignmentBusy
+        return claim_state
 
     async def _assign(
         self, claim_state: ClaimState, change: Callable[[Assignment], Assignment] | None = None, why: str = ""
@@ -232,6 +244,8 @@ async def prefer(
     last: Preference,
     change: Callable[[Preference], Preference],
     why: str,
+    *,
+    waits: bool,
 ) -> tuple[Assignment, bool]:
     """Apply ``change`` to a member's stored preference, or to ``last`` if it has none.
 
@@ -244,15 +258,21 @@ async def prefer(
         is_applied = True
         return known.preferring(change(known.stored_preference(last.member) or last))
 
-    assignment = await reassign(session, turnstile, ttl_s, preferring, why)
+    assignment = await reassign(session, turnstile, ttl_s, preferring, why, waits=waits)
     return assignment, is_applied and assignment.stored_preference(last.member) is not None
 
 
 async def reassign(
-    session: Session, turnstile: Turnstile, ttl_s: float, change: Callable[[Assignment], Assignment], why: str
+    session: Session,
+    turnstile: Turnstile,
+    ttl_s: float,
+    change: Callable[[Assignment], Assignment],
+    why: str,
+    *,
+    waits: bool = True,
 ) -> Assignment:
     """Apply ``change`` to the stored assignment, and return the next one, which is made from the result."""
-    assigner = Assigner(session, turnstile, ttl_s, session.runtime.mailbox())
+    assigner = Assigner(session, turnstile, ttl_s, session.runtime.mailbox(), waits=waits)
     await assigner.change(change, why)
     return assigner.known
 

@@ -43,6 +43,9 @@ LISTS_PER_S, READS_PER_S = 10.0, 50.0
 REPORT_S, REPORTS_PER_S = 5.0, 1.0
 """The least time between two writes of one member's loads, and the most writes per second of the whole group."""
 
+RETRY_S, RETRIES_PER_S = 0.3, 50.0
+"""The pause of a member that found the assignment's lock taken, and the most tries per second of the whole group."""
+
 
 def act_delay_s(rank: int) -> float:
     """Return how long a member waits before it assigns after a join or a leave."""
@@ -63,6 +66,10 @@ def read_delay_s(members: int) -> float:
 
 def report_s(members: int) -> float:
     return max(REPORT_S, members / REPORTS_PER_S)
+
+
+def retry_s(members: int, random: float) -> float:
+    return max(RETRY_S, members / RETRIES_PER_S) * (0.5 + random)
 
 
 def rest_s(members: int, per_s: float, random: float) -> float:

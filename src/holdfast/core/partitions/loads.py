@@ -9,7 +9,7 @@ from ...model import NEVER_S, Turnstile
 from ..claim_state import ClaimState
 from ..session import Session
 from . import intervals
-from .assigner import Assigner
+from .assigner import Assigner, AssignmentBusy
 from .assignment import BYTES_PER_PARTITION
 
 MAX_LOAD = 1e30
@@ -66,7 +66,7 @@ class LoadReporter:
 
     async def check(self) -> None:
         """If due, store the loads that have changed, and make a new assignment after `CHECKS` uneven rounds."""
-        now, assigner = self._session.runtime.now(), self._assigner
+        now = self._session.runtime.now()
         if self.due_at == NEVER_S and self._reports:
             self._plan(now)
         if now < self.due_at:
@@ -78,7 +78,14 @@ class LoadReporter:
             self.due_at = NEVER_S
             return
         self._plan(now)
-        loads = dict(reports.values())
+        try:
+            await self._store(reports)
+        except AssignmentBusy:
+            self.due_at = now
+            raise
+
+    async def _store(self, reports: Mapping[ClaimState, tuple[int, float | None]]) -> None:
+        assigner, loads = self._assigner, dict(reports.values())
         # A new lease always reports, because `_has_changed` compares with an assignment that may be outdated.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)

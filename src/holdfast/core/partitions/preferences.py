@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ...errors import LeaseLost, Misuse, shown
 from ...model import NEVER_S, Turnstile
 from ..session import Session
-from .assigner import Assigner, prefer
+from .assigner import Assigner, AssignmentBusy, prefer
 from .membership import Membership, check_weight
 from .worker import Preference
 
@@ -16,7 +16,11 @@ RELEASED_S = 60.0
 
 
 class PreferenceWriter:
-    """Stores one member's preference, and restores it after the member has dropped out and joined again."""
+    """Stores one member's preference, and restores it after the member has dropped out and joined again.
+
+    The application calls `decline` and `change_weight`, which wait for the assignment's lock. The member's loop calls
+    the other methods, which raise `AssignmentBusy` instead, and must then be called again.
+    """
 
     def __init__(
         self, session: Session, turnstile: Turnstile, ttl_s: float, membership: Membership, assigner: Assigner
@@ -28,15 +32,28 @@ class PreferenceWriter:
         self._assigner = assigner
         # When each declined partition is accepted again.
         self._accept_at: dict[int, float] = {}
-        # The partitions whose decline is being written.
-        self._declining: set[int] = set()
+        # The partitions whose decline is being written, once for each call.
+        self._declining: list[int] = []
+        # The partitions that the application has released, and that `decline_released` has yet to decline.
+        self._released: set[int] = set()
 
     @property
     def due_at(self) -> float:
-        """When the preference must next be written: when a decline ends, or at once if it was lost."""
-        return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
+        """When the preference must next be written: when a decline ends, or at once if the assignment lacks it."""
+        return 0.0 if self._released or self._is_lost else min(list(self._accept_at.values()), default=NEVER_S)
 
-    async def decline(self, partition: int, for_s: float | None, why: str) -> None:
+    @property
+    def unstored_declines(self) -> set[int]:
+        """The partitions that the member does not want, although the assignment may not know that."""
+        return self._released.union(self._assigner.preference.declined if self._is_lost else ())
+
+    @property
+    def _is_lost(self) -> bool:
+        preference = self._assigner.preference
+        has_new_id = not preference.is_empty and preference.member != self._membership.id
+        return has_new_id or self._assigner.preference_is_missing
+
+    async def decline(self, partition: int, for_s: float | None, why: str, *, waits: bool = True) -> None:
         """Decline a partition for ``for_s`` seconds or, if that is None, until this member leaves."""
         if for_s is not None and not 0 < for_s < NEVER_S:
             raise Misuse(
@@ -46,31 +63,41 @@ class PreferenceWriter:
         reason = f"declined partition {partition}" + (f" ({why})" if why else "")
         accept_at = NEVER_S if for_s is None else self._session.runtime.now() + for_s
         self._accept_at[partition] = accept_at
-        self._declining.add(partition)
+        self._declining.append(partition)
         try:
-            await self._write(lambda preference: preference.declining(partition), reason)
+            await self._write(lambda preference: preference.declining(partition), reason, waits=waits)
         finally:
-            self._declining.discard(partition)
+            self._declining.remove(partition)
             # `accept_due` may have deleted the time during the write, and the decline would then never end.
             self._accept_at.setdefault(partition, accept_at)
 
-    async def decline_released(self, partition: int) -> None:
-        """Decline a partition that the application has released, or this member would get it straight back."""
-        if partition not in self._declining and partition not in self._assigner.preference.declined:
-            await self.decline(partition, RELEASED_S, "its lease was released")
+    def note_released(self, partitions: Iterable[int]) -> None:
+        self._released.update(partitions)
+
+    async def decline_released(self) -> None:
+        """Decline the partitions that the application has released, or this member would get them straight back."""
+        for partition in sorted(self._released):
+            if partition in self._declining:
+                raise AssignmentBusy  # the application's own decline has a time that must not be replaced
+            self._released.remove(partition)
+            if partition not in self._assigner.preference.declined:
+                try:
+                    await self.decline(partition, RELEASED_S, "its lease was released", waits=False)
+                except AssignmentBusy:
+                    self._released.add(partition)
+                    raise
+            self._assigner.invalidate()
 
     async def change_weight(self, weight: int) -> None:
         check_weight(weight)
-        await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}")
+        await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}", waits=True)
 
     async def restore(self) -> None:
         """Write the preference again if it was lost: the lease expired, or an older release made the assignment."""
         assigner, member_id = self._assigner, self._membership.id
-        has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
-        if has_new_id or assigner.preference_is_missing:
-            await self._write(
-                lambda preference: preference, "sent its partition preferences again, because the server had lost them"
-            )
+        if self._is_lost:
+            what = "sent its partition preferences again, because the server had lost them"
+            await self._write(lambda preference: preference, what, waits=False)
             # Do not check that it was kept. Of two members with one name only one's is, and the other would write for
             # ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
@@ -81,13 +108,13 @@ class PreferenceWriter:
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
             why = f"accepts partition {', '.join(map(str, due))} again"
-            await self._write(lambda preference: preference.accepting(due), why)
+            await self._write(lambda preference: preference.accepting(due), why, waits=False)
             for partition in due:
                 if self._accept_at[partition] <= now:
                     # The `if` checks again, because the application may have extended the time during the write.
                     del self._accept_at[partition]
 
-    async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:
+    async def _write(self, change: Callable[[Preference], Preference], what: str, *, waits: bool) -> None:
         """Apply ``change`` to the stored preference.
 
         ``what``, such as "declined partition 3", goes into the history.
@@ -100,9 +127,12 @@ class PreferenceWriter:
             )
         why = f"{self._session.owner if name == member_id else name} {what}"
         last = assigner.preference._replace(member=member_id)
-        assignment, is_stored = await prefer(self._session, self._turnstile, self._ttl_s, last, change, why)
+        assignment, is_stored = await prefer(
+            self._session, self._turnstile, self._ttl_s, last, change, why, waits=waits
+        )
         if self._membership.id not in (member_id, ""):
-            await self._write(change, what)  # this process has joined again meanwhile, and the old id counts no more
+            # This process has joined again meanwhile, and the old id counts no more.
+            await self._write(change, what, waits=waits)
         elif is_stored:
             assigner.remember_preference(assignment)
         else:

@@ -6,7 +6,7 @@ two owners, even if their assignments are outdated. It has none while it passes 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from ... import model
@@ -17,7 +17,8 @@ from ...model import NEVER_S, Signal, State, Turnstile
 from ..claim_state import ClaimState
 from ..locks.lease import LeaseBase
 from ..session import Session
-from .assigner import Assigner
+from . import intervals
+from .assigner import Assigner, AssignmentBusy
 from .callbacks import HeldPartition, PartitionCallbacks, PartitionEvent
 from .loads import LoadReporter
 from .membership import MemberInfo, Membership, partition_turnstile
@@ -61,9 +62,10 @@ class ShareBase(Generic[L]):
         self._revoke_timeout_s = revoke_timeout_s
         self._mailbox = session.runtime.mailbox()
         self._membership = Membership(session, turnstile, ttl_s, info, self._mailbox)
-        self._assigner = Assigner(session, turnstile, ttl_s, self._mailbox)
+        self._assigner = Assigner(session, turnstile, ttl_s, self._mailbox, waits=False)
         self._preferences = PreferenceWriter(session, turnstile, ttl_s, self._membership, self._assigner)
         self._loads = LoadReporter(session, turnstile, self._assigner, self._wake)
+        self._write_again_at = 0.0
         # The waiting claims on partitions, by id.
         self._entering: dict[str, tuple[int, ClaimState]] = {}
         self._held: dict[int, HeldPartition[L]] = {}
@@ -192,23 +194,19 @@ class ShareBase(Generic[L]):
         ended = [held for held in self._held.values() if held.claim_state.ended]
         released = [one.partition for one in ended if one.claim_state.ended == "released" and one.release_by == NEVER_S]
         self._revoke([held.partition for held in ended])
-        for partition in released:
-            await self._preferences.decline_released(partition)
+        self._preferences.note_released(released)
         await self._hand_over()
         if self._membership.is_lost:
             await self._membership.join()
             assigner.invalidate()
         assigner.member_id = self._membership.id
-        await self._preferences.restore()
+        await self._write(self._preferences.restore, self._preferences.decline_released)
         if runtime.now() >= assigner.look_at:
             await assigner.look()
         if runtime.now() >= assigner.act_at():
             await assigner.act()
-        await self._preferences.accept_due()
-        await self._loads.check()
-        want = assigner.share
-        if assigner.preference_is_missing:
-            want = want.difference(assigner.preference.declined)
+        await self._write(self._preferences.accept_due, self._loads.check)
+        want = assigner.share - self._preferences.unstored_declines
         self._revoke([partition for partition in self._held if partition not in want])
         for claim_id, (partition, claim_state) in list(self._entering.items()):
             if partition not in want:
@@ -221,8 +219,23 @@ class ShareBase(Generic[L]):
         if len(missing) > ENTER_BATCH:
             return runtime.now()
         release_by = min((held.release_by for held in self._held.values()), default=NEVER_S)
-        write_at = min(self._preferences.due_at, self._loads.due_at)
+        write_at = max(min(self._preferences.due_at, self._loads.due_at), self._write_again_at)
         return min(assigner.look_at, assigner.act_at(), release_by, write_at, self._callbacks.check_at)
+
+    async def _write(self, *writes: Callable[[], Awaitable[None]]) -> None:
+        """Write to the assignment, or put that off if its lock is taken.
+
+        If the loop waited for the lock, the application would not hear of lost partitions meanwhile.
+        """
+        runtime = self._session.runtime
+        if runtime.now() < self._write_again_at:
+            return
+        try:
+            for write in writes:
+                await write()
+        except AssignmentBusy:
+            members = len(self._assigner.known.workers)
+            self._write_again_at = runtime.now() + intervals.retry_s(members, runtime.random())
 
     async def _enter(self, partitions: list[int]) -> None:
         if not partitions:
