@@ -1,4 +1,4 @@
-"""Clients that compete for one document: a crowd that slows its store, and a few whose writes are slow anyway."""
+"""Clients that compete for one document: a crowd that slows its store, slow writers, and callers of a rate limit."""
 
 from __future__ import annotations
 
@@ -32,6 +32,8 @@ Life = Generator[float, None, Any]
 class Crowd:
     """Clients of one lock, in virtual time. The store serves one request after the other, each in ``cost_s``."""
 
+    is_woken = False
+
     def __init__(self, cost_s: float, seed: int) -> None:
         self.now = self._free_at = 0.0
         self.counts: Counter[str] = Counter()
@@ -56,7 +58,7 @@ class Crowd:
 
     def _link(self, id: str) -> LinkOperations:
         environment = Environment(lambda: self.now, lambda: 1e9 + self.now, self._random, id, self._ids.__next__)
-        return LinkOperations(environment, "", id, print)
+        return LinkOperations(environment._replace(waits=self.is_woken), "", id, print)
 
     def _life(self) -> Life:
         id, engine = next(self._ids), self._engine
@@ -129,6 +131,66 @@ class Readers(Crowd):
             yield self.now + 0.05 * self._random()
             yield from self._run(link.call(replace(leave, give_up_at=NEVER_S), TIMEOUT_S))
             yield self.now + 0.1 * self._random()
+
+
+class Callers(Crowd):
+    """Clients that want more calls than a rate limit allows, in a store with a rough time."""
+
+    PERIOD_S = 60.0
+    is_woken = True
+
+    def __init__(self, calls: int, seed: int) -> None:
+        super().__init__(0.002, seed)
+        self.passed_at: list[float] = []
+        self._limit = Turnstile("semaphore", "rate:x", calls)
+        store = self._engine.store
+        store.time, store.rough_time = lambda timeout_s: None, lambda timeout_s: 1e9 + int(self.now)
+
+    def _serve(self, call: Call) -> float:
+        self.counts[call.method] += 1
+        return super()._serve(call)
+
+    def _life(self) -> Life:
+        id, engine = next(self._ids), self._engine
+        link = self._link(id)
+        observed = link.client.observed
+
+        def renew(claim: Claim) -> Life:
+            (request,) = engine.renew([(self._limit, claim)])
+            return (yield from self._run(link.call(replace(request, give_up_at=NEVER_S), TIMEOUT_S)))[claim.id]
+
+        while True:
+            yield self.now + self.PERIOD_S * self._random() / 10
+            claim = Claim(next(self._ids), 1, self.PERIOD_S, id)
+            enter = replace(engine.enter(self._limit, claim, False), give_up_at=NEVER_S)
+            status = yield from self._run(link.call(enter, TIMEOUT_S))
+            while status.state is State.WAITING:
+                renew_at = self.now + min(self.PERIOD_S / 3, status.check_in_s + 0.001)
+                while observed.next_at() < renew_at and not observed.is_admitted(self._limit, claim.id):
+                    yield max(self.now, observed.next_at())
+                    if observed.due():
+                        yield from self._run(link.look(self._limit))
+                if not observed.is_admitted(self._limit, claim.id):
+                    yield max(self.now, renew_at)
+                status = yield from renew(claim)
+            yield from renew(claim._replace(inbox=""))
+            self.passed_at.append(self.now)
+
+
+@pytest.mark.parametrize(("calls", "size"), [(1, 3), (3, 5)])
+def test_waiters_get_a_rate_limits_permit_soon_after_its_period(calls: int, size: int) -> None:
+    callers = Callers(calls, 1)
+    callers.run(size, most_s=15 * Callers.PERIOD_S)
+    at = callers.passed_at
+    periods = [(later - earlier) / Callers.PERIOD_S for earlier, later in zip(at, at[calls:], strict=False)]
+    assert len(periods) > 10
+    assert 1.0 <= min(periods) <= max(periods) < 1.07
+
+
+def test_a_crowd_at_a_rate_limit_polls_less_often_than_a_single_waiter() -> None:
+    callers = Callers(2, 1)
+    callers.run(40, most_s=2 * Callers.PERIOD_S)
+    assert callers.counts["read"] / 40 / 2 < 30  # a single waiter polls 30 times in a period
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])

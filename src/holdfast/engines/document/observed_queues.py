@@ -12,16 +12,21 @@ from typing import Protocol
 
 from ... import model
 from ...contract import UNRENEWED_SHARE, Deliver
+from ...core import rate_limit
 from ...model import NEVER_S, ClaimStatus, Signal, State, Turnstile
 from ..common.queue_change import ClaimQueue, QueueEntry
 from .contents import renewals_ahead
 from .store import Document
+from .timing import EXACT
 
 GROWTH = 0.25
 """The pause between a waiter's polls, as a share of the time since it last moved up."""
 
 WAITING_S = 2.0
 """The longest pause between the polls of the first waiter. It is five times as long if the backend can wake it."""
+
+PERMIT_S, PERMIT_SHARE, PERMIT_WAITERS = 1.0, 1 / 30, 8
+"""The longest pause of a rate limit's waiter: `PERMIT_S` or this share of the period, and more with more waiters."""
 
 HELD_S = 2.0
 """The pause between a holder's polls for waiters."""
@@ -286,7 +291,7 @@ class ObservedQueues:
                         waits = True
                         if self.deliver is not None and self.waker is not None and queue.turnstile.capacity == 1:
                             watched.follows = self.waker.join(queue.turnstile, claim_id, ahead)
-                        pauses.append(self._waiting_pause_s(watched, ahead, now))
+                        pauses += self._waiting_pause_s(watched, ahead, now), _permit_pause_s(queue, entry)
                         break
                     ahead += 1
             if not waits or self._woken:
@@ -388,6 +393,17 @@ class ObservedQueues:
     def _tell(self, signal: Signal) -> None:
         if self.deliver is not None:
             self.deliver(signal)
+
+
+def _permit_pause_s(queue: ClaimQueue, waiter: QueueEntry) -> float:
+    """Return how soon the waiter of a rate limit polls again, or `NEVER_S` for other waiters.
+
+    No signal tells of a permit's last renewal, and without an exact clock its period counts from when that is seen.
+    """
+    if not queue.turnstile.address.startswith(rate_limit.PREFIX) or EXACT in dict(waiter.renewal.stamps):
+        return NEVER_S
+    waiters = sum(not entry.admitted for entry in queue.claims.values())
+    return max(PERMIT_S, PERMIT_SHARE * waiter.claim.ttl_s) * max(1.0, waiters / PERMIT_WAITERS)
 
 
 def _members(queue: ClaimQueue | None) -> tuple[tuple[str, bool], ...]:
