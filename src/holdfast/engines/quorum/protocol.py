@@ -258,9 +258,13 @@ def _common(numbers: Mapping[int, int], size: int) -> int:
 
 
 def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[ClaimStatus | None]:
-    """Return the lease's status, or None if too few nodes answered. Restore it on the nodes that have lost it."""
+    """Return the lease's status, or None if too few nodes answered. Restore it on the nodes that lack it.
+
+    A node that refused the claim when a majority granted it still has it as a waiter. The status is never WAITING for
+    that: the client may have been told of the admission, and relies on it for as long as the claim is renewed.
+    """
     size, numbers = len(votes), _held(votes)
-    free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"]]
+    free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"] or parts(vote)[:1] == [b"W"]]
     wanted = any(votes[node][2] == b"1" for node in numbers)
     if common := _common(numbers, size):
         behind = [node for node, number in numbers.items() if number < common]
@@ -269,9 +273,6 @@ def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[Clai
             yield QuorumRound(dict.fromkeys(free + behind, claim.regrant(common, strict=False)), at_once)
         return ClaimStatus(State.ADMITTED, common, wanted)
     unknown = size - count_answers(votes)
-    waits = [parts(vote) for vote in votes if parts(vote)[:1] == [b"W"]]
-    if waits and not numbers:
-        return ClaimStatus(State.WAITING, check_in_s=min(int(vote[1]) for vote in waits) / 1000 or SPLIT_S)
     same = [node for node, number in numbers.items() if number == token]
     if same:
         spare = free + [node for node, number in numbers.items() if number < token]
