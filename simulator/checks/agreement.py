@@ -45,6 +45,8 @@ class Difference(NamedTuple):
     settle_s: float
     turn: int = 0
     """Tells apart the free moments of a lock, since another client may hold it between two comparisons."""
+    expires_s: float = 0.0
+    """How long it may last from when it is first seen, besides `prompt_s`."""
 
 
 def prompt_s(plan: Plan, backend: Backend | type[Backend]) -> float:
@@ -83,7 +85,7 @@ class Agreement:
         next_at = NEVER_S
         for difference in self._differences():
             since = self._since[difference] = before.get(difference, now)
-            over_at = max(since + self._prompt_s, disturbed_until + difference.settle_s)
+            over_at = max(since + self._prompt_s + difference.expires_s, disturbed_until + difference.settle_s)
             if now < over_at:
                 next_at = min(next_at, over_at)
             elif all(known.kind != difference.kind for known in self.verdict.violations):
@@ -123,10 +125,13 @@ class Agreement:
     def _forgotten(self, host: Host, claims: Iterable[ClaimView]) -> Iterator[Difference]:
         """Yield the claims that a live client made and neither keeps nor passed on, unless they are about to expire."""
         prefix, kept = f"{host.runtime.inbox}.", host.session.claim_states
+        # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.
+        expires_s = self.environment.plan.ttl_s * self.environment.plan.has("step back")
         for claim in claims:
             is_forgotten = claim.id.startswith(prefix) and claim.id not in kept and claim.id not in host.session.let_go
             if is_forgotten and claim.remaining_s > self.environment.plan.ttl_s / 5:
-                yield Difference("has ended, but the engine keeps it", host.name, claim.id, self._settle_s)
+                kind = "has ended, but the engine keeps it"
+                yield Difference(kind, host.name, claim.id, self._settle_s, expires_s=expires_s)
 
 
 def _differs(mine: ClaimState, theirs: ClaimView | None, queue: Snapshot | None) -> str:
