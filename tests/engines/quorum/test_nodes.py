@@ -316,7 +316,8 @@ def test_a_node_of_the_model_answers_as_the_scripts_do(three: Three) -> None:
                 number = model.number + who - 1
                 if step == "expire":
                     if model.holder >= 0:
-                        direct.ask(direct.attempt(model.holder).undo)
+                        leave = direct.engine.leave(direct.turnstile, f"claim {model.holder}", False)
+                        direct.ask(next(leave.body.start(QuorumNodes(direct.engine.targets))).bodies[0])
                     model = model._replace(holder=-1, held=0)
                     continue
                 if step == "take":

@@ -41,14 +41,17 @@ class Quorum:
         self.away: Collection[int] = ()
         self.silent: Collection[int] = ()
         self.signals: list[bytes] = []
+        self.undelivered: list[Any] = []
+        """The requests that were sent to silent nodes."""
 
     def call(self, request: Request[T]) -> T:
         return request.parse(run(self.nodes.with_readmission(request.body.start, lambda: False), self.exchange))
 
     def exchange(self, round: QuorumRound) -> list[Any]:
         sent, received = self.now, RoundReplies(self.nodes, round, lambda: self.now, self.now + HOUR_S)
+        self.undelivered += [body for node, body in round.bodies.items() if node in self.silent]
         for node in sorted(set(round.bodies) - set(self.silent), key=self.delays_s.__getitem__):
-            reply = Unavailable("refused") if node in self.away else self._execute(node, round.bodies[node])
+            reply = Unavailable("refused") if node in self.away else self.execute(node, round.bodies[node])
             is_enough = received.is_enough and self.delays_s[node] > self.now - sent
             if is_enough or sent + self.delays_s[node] > received.until:
                 self.nodes.late_reply(reply)
@@ -58,7 +61,7 @@ class Quorum:
         assert received.is_enough or received.until < sent + HOUR_S, "it waits for a silent node"
         return received.replies
 
-    def _execute(self, node: int, body: Any) -> Any:
+    def execute(self, node: int, body: Any) -> Any:
         (reply,), published = self.databases[node].execute(RequestPacker([b"1", b"run"]).pack(body, with_text=True), 1)
         assert not isinstance(reply, ErrorReply), reply.text
         self.signals += [text for _, text in published]
@@ -92,6 +95,67 @@ def quorum() -> Quorum:
     quorum = Quorum()
     assert quorum.enter("holder") is State.ADMITTED
     return quorum
+
+
+def fail_an_attempt(quorum: Quorum, id: str) -> list[Any]:
+    """Return the TAKE and the UNDO of a refused attempt, which are still on their way to the first node."""
+    quorum.silent = [0]
+    assert quorum.enter(id) is State.WAITING
+    quorum.silent = ()
+    quorum.leave("holder")
+    quorum.silent = [0]
+    assert quorum.renew(id) is State.ADMITTED
+    quorum.silent = ()
+    return quorum.undelivered[:2]
+
+
+@pytest.mark.parametrize("early", [1, 0], ids=["granted by that attempt", "restored by a renewal"])
+def test_a_delayed_undo_leaves_a_lease_that_a_renewal_has_counted_on(quorum: Quorum, early: int) -> None:
+    delayed = fail_an_attempt(quorum, "mine")
+    for body in delayed[:early]:
+        quorum.execute(0, body)
+    quorum.away = [2]
+    for _ in range(4):
+        quorum.now += 3.0
+        assert quorum.renew("mine") is State.ADMITTED
+    for body in delayed[early:]:
+        quorum.execute(0, body)
+    quorum.away = ()
+    assert quorum.enter("other") is State.WAITING
+
+
+def test_a_delayed_undo_leaves_a_lease_that_was_just_restored(quorum: Quorum) -> None:
+    delayed = fail_an_attempt(quorum, "mine")
+    quorum.away, quorum.now = [2], quorum.now + 3.0
+    assert quorum.renew("mine") is State.ADMITTED
+    for body in delayed:
+        quorum.execute(0, body)
+    quorum.away, quorum.now = (), quorum.now + 8.0
+    assert quorum.enter("other") is State.WAITING
+
+
+@pytest.mark.parametrize("back_s", [0.0, HOUR_S])
+def test_a_claim_that_waits_again_keeps_no_node_beyond_its_last_renewal(quorum: Quorum, back_s: float) -> None:
+    """Two such claims could otherwise keep each other from a majority for ever."""
+    assert quorum.renew("holder") is State.ADMITTED
+    quorum.wall -= back_s
+    quorum.away = [1, 2]
+    for _ in range(4):
+        with pytest.raises(Unavailable):
+            quorum.enter("holder")
+        quorum.now += 4.0
+    quorum.away = [1]
+    quorum.databases[2].execute(pack("DEL", f"{CHANNELS}quorum::lock%3Ax:h"), 1)
+    assert quorum.enter("other") is State.ADMITTED
+
+
+def test_a_claim_that_is_admitted_while_its_renewal_is_built_is_still_renewed(quorum: Quorum) -> None:
+    quorum.enter("mine")
+    requests = iter(quorum.engine.renew([(LOCK, Claim(id, 1, 10.0, "inbox")) for id in ("holder", "mine")]))
+    next(requests)
+    quorum.leave("holder")
+    assert quorum.renew("mine") is State.ADMITTED
+    assert [list(quorum.call(request)) for request in requests] == [["mine"]]
 
 
 def test_a_turn_that_is_not_taken_ends_although_the_clocks_were_set_back(quorum: Quorum) -> None:

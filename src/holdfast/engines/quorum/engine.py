@@ -144,12 +144,13 @@ class QuorumEngine:
         return _request("leave", start, claim_id=claim_id)
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        held = [(turnstile, claim) for turnstile, claim in items if claim.id not in self._waiting]
+        waiting = {claim.id for _, claim in items if claim.id in self._waiting}  # other threads change that set
+        held = [(turnstile, claim) for turnstile, claim in items if claim.id not in waiting]
         for start in range(0, len(held), RENEW_BATCH):
             batch = held[start : start + RENEW_BATCH]
             yield _request("renew", partial(self._renew, batch=batch))
         for turnstile, claim in items:
-            if claim.id in self._waiting:
+            if claim.id in waiting:
                 yield self._try_again(turnstile, claim)
 
     def _renew(

@@ -90,7 +90,7 @@ class ClaimRequests(Protocol):
 
     @property
     def undo(self) -> Any:
-        """The request that releases only what this attempt acquired, so that it is harmless if it arrives late."""
+        """The request that releases what this attempt acquired, unless a later attempt or a renewal relies on it."""
         ...
 
     def mark(self, number: int) -> Any:
@@ -260,22 +260,22 @@ def _common(numbers: Mapping[int, int], size: int) -> int:
 def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[ClaimStatus | None]:
     """Return the lease's status, or None if too few nodes answered. Restore it on the nodes that lack it.
 
-    A node that refused the claim when a majority granted it still has it as a waiter. The status is never WAITING for
-    that: the client may have been told of the admission, and relies on it for as long as the claim is renewed.
+    A node that refused the claim when a majority granted it still has it as a waiter. Even so, a claim without a
+    majority is GONE. If it were WAITING, its client would keep it, and might trust the earlier signal of its admission.
     """
     size, numbers = len(votes), _held(votes)
-    free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"] or parts(vote)[:1] == [b"W"]]
+    lacking = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"] or parts(vote)[:1] == [b"W"]]
     wanted = any(votes[node][2] == b"1" for node in numbers)
     if common := _common(numbers, size):
         behind = [node for node, number in numbers.items() if number < common]
-        if free or behind:
+        if lacking or behind:
             # Nobody else can hold the lock while a majority has this claim, so it is safe to repair the others.
-            yield QuorumRound(dict.fromkeys(free + behind, claim.regrant(common, strict=False)), at_once)
+            yield QuorumRound(dict.fromkeys(lacking + behind, claim.regrant(common, strict=False)), at_once)
         return ClaimStatus(State.ADMITTED, common, wanted)
     unknown = size - count_answers(votes)
     same = [node for node, number in numbers.items() if number == token]
     if same:
-        spare = free + [node for node, number in numbers.items() if number < token]
+        spare = lacking + [node for node, number in numbers.items() if number < token]
         if len(same) + len(spare) >= majority(size):
 
             def enough(acks: Replies) -> bool:

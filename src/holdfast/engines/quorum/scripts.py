@@ -60,9 +60,16 @@ end
 
 -- Store the holder's record, which expires with its lease. `held` is a list of these fields:
 --   1 request id, 2 attempt number, 3 token, 4 TTL, 5 time of the grant, 6 end of the lease, 7 notification channel,
---   8 owner, 9 payload, 10 whether another client wants the lock, 11 how long it waited, if known
+--   8 owner, 9 payload, 10 whether another client wants the lock, 11 how long it waited, if known,
+--   12 until when a renewal relies on this record, if there was one
 local function store(key, held)
   call('SET', key, pack(held), 'PX', math.max(1, math.ceil(held[6] - now)))
+end
+
+-- Store a record that a renewal relies on. It may date from a failed attempt, whose UNDO is still on its way.
+local function store_renewed(key, held)
+  held[11], held[12] = held[11] or 0, held[6]
+  store(key, held)
 end
 
 -- Return the holder's record, or nil if the lock is free or the lease has expired.
@@ -73,6 +80,7 @@ local function holder(key)
   if held[6] <= now then return nil end
   if held[6] > now + held[4] then  -- the clock was set back
     held[6] = now + held[4]
+    held[12] = held[12] and held[6]
     store(key, held)
   end
   return held
@@ -228,7 +236,7 @@ UNDO = Script(
     _COMMON,
     _CLAIM,
     r"""
-if not ours or held[2] ~= attempt then return 0 end
+if not ours or held[2] ~= attempt or (held[12] or 0) > now then return 0 end
 call('DEL', h)
 nudge(w, c, false)
 if waits == '1' and call('EXISTS', KEYS[6]) == 0 then await(w, c, id, ttl, channel, owner, payload) end
@@ -272,7 +280,7 @@ for i = 1, (#ARGV - 2) / 3 do
   local held = holder(h)
   if held and held[1] == id then
     held[4], held[6], held[7] = ttl, now + ttl, channel
-    store(h, held)
+    store_renewed(h, held)
     replies[i] = string.format('H %.0f %d', held[3], (held[10] == 1 or call('ZCARD', w) > 0) and 1 or 0)
   else
     local one = waiter(c, id)
@@ -308,7 +316,7 @@ else
   forget(w, c, id)
 end
 raise(shard, math.max(last, token))
-store(h, held)
+store_renewed(h, held)
 return 1
 """,
 )
