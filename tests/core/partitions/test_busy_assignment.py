@@ -91,6 +91,19 @@ def test_a_released_partition_is_not_taken_again(api: Api, is_busy: bool) -> Non
     api.run(scenario)
 
 
+def test_a_released_partition_is_declined_although_the_first_write_fails(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        share = await go(hf.partitions("p", 4).join())
+        await go(hf.clock.advance(5))
+        with hf.engine.unavailable(op="open"):
+            await go(share.owned[0].release())
+            await go(hf.clock.advance(15))
+        await go(hf.clock.advance(15))
+        assert 0 not in share.owned
+
+    api.run(scenario)
+
+
 def test_a_decline_that_waits_for_the_lock_is_not_shortened_by_the_release_before_it() -> None:
     async def scenario(hf: Any) -> None:
         share = await hf.partitions("p", 4).join()

@@ -78,14 +78,10 @@ class PreferenceWriter:
         """Decline the partitions that the application has released, or this member would get them straight back."""
         for partition in sorted(self._released):
             if partition in self._declining:
-                raise AssignmentBusy  # the application's own decline has a time that must not be replaced
-            self._released.remove(partition)
+                raise AssignmentBusy  # with the application's own decline, whose time must not be replaced
             if partition not in self._assigner.preference.declined:
-                try:
-                    await self.decline(partition, RELEASED_S, "its lease was released", waits=False)
-                except AssignmentBusy:
-                    self._released.add(partition)
-                    raise
+                await self.decline(partition, RELEASED_S, "its lease was released", waits=False)
+            self._released.remove(partition)
             self._assigner.invalidate()
 
     async def change_weight(self, weight: int) -> None:

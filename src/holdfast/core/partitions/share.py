@@ -200,12 +200,12 @@ class ShareBase(Generic[L]):
             await self._membership.join()
             assigner.invalidate()
         assigner.member_id = self._membership.id
-        await self._write(self._preferences.restore, self._preferences.decline_released)
+        await self._try_writes(self._preferences.restore, self._preferences.decline_released)
         if runtime.now() >= assigner.look_at:
             await assigner.look()
         if runtime.now() >= assigner.act_at():
             await assigner.act()
-        await self._write(self._preferences.accept_due, self._loads.check)
+        await self._try_writes(self._preferences.accept_due, self._loads.check)
         want = assigner.share - self._preferences.unstored_declines
         self._revoke([partition for partition in self._held if partition not in want])
         for claim_id, (partition, claim_state) in list(self._entering.items()):
@@ -222,7 +222,7 @@ class ShareBase(Generic[L]):
         write_at = max(min(self._preferences.due_at, self._loads.due_at), self._write_again_at)
         return min(assigner.look_at, assigner.act_at(), release_by, write_at, self._callbacks.check_at)
 
-    async def _write(self, *writes: Callable[[], Awaitable[None]]) -> None:
+    async def _try_writes(self, *writes: Callable[[], Awaitable[None]]) -> None:
         """Write to the assignment, or put that off if its lock is taken.
 
         If the loop waited for the lock, the application would not hear of lost partitions meanwhile.

@@ -291,7 +291,7 @@ class ObservedQueues:
                         waits = True
                         if self.deliver is not None and self.waker is not None and queue.turnstile.capacity == 1:
                             watched.follows = self.waker.join(queue.turnstile, claim_id, ahead)
-                        pauses += self._waiting_pause_s(watched, ahead, now), _permit_pause_s(queue, entry)
+                        pauses.append(min(self._waiting_pause_s(watched, ahead, now), _permit_pause_s(queue, entry)))
                         break
                     ahead += 1
             if not waits or self._woken:
