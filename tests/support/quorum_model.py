@@ -62,7 +62,7 @@ class Node(NamedTuple):
                 number = max(self.number, self.floor) + 1
                 return self._replace(number=number, holder=who, held=number, lease=lease), b"G %d 0" % number
             case ("mark", number):
-                if not ours and rules.marks_own_only:
+                if self.held > number if ours else rules.marks_own_only:
                     return self, 0
                 held = number if ours else self.held
                 return self._replace(number=max(self.number, self.floor, number), held=held), 1

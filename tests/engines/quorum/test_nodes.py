@@ -332,8 +332,6 @@ def test_a_node_of_the_model_answers_as_the_scripts_do(three: Three) -> None:
                 else:
                     strict = step == "strict"
                     body, message = attempt.regrant(number, strict), ("regrant", number, strict)
-                if step == "mark" and number < model.held:
-                    continue  # nobody raises to less than it was given
                 reply = direct.ask(body)[0]
                 model, expected = model.do(who, 0, message, Rules())
                 if type(reply) is bytes and reply[:1] == b"W":

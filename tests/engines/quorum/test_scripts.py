@@ -134,6 +134,25 @@ def test_a_delayed_undo_leaves_a_lease_that_was_just_restored(quorum: Quorum) ->
     assert quorum.enter("other") is State.WAITING
 
 
+def test_a_delayed_write_back_does_not_revive_a_lease_after_others_have_held_the_lock(quorum: Quorum) -> None:
+    quorum.leave("holder")
+    quorum.away = [0, 2]
+    with pytest.raises(Unavailable):
+        quorum.enter("vain")  # now the counters differ, so the next token is written back
+    quorum.away, quorum.silent = (), [0]
+    assert quorum.enter("mine") is State.ADMITTED
+    quorum.now, quorum.silent, quorum.away = quorum.now + 8.0, (), [0, 2]
+    with pytest.raises(Unavailable):
+        quorum.renew("mine")
+    quorum.now, quorum.away = quorum.now + 3.0, [1]
+    assert quorum.enter("other") is State.ADMITTED
+    quorum.leave("other")
+    take, mark = quorum.undelivered
+    quorum.execute(0, take), quorum.execute(0, mark)
+    quorum.away = ()
+    assert quorum.renew("mine") is State.GONE
+
+
 @pytest.mark.parametrize("back_s", [0.0, HOUR_S])
 def test_a_claim_that_waits_again_keeps_no_node_beyond_its_last_renewal(quorum: Quorum, back_s: float) -> None:
     """Two such claims could otherwise keep each other from a majority for ever."""

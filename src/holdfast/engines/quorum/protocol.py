@@ -5,7 +5,7 @@ This is the client's side, as operations of `rounds`. The servers run `scripts`.
 Each server keeps a counter for the lock. When it grants the lock, it increments the counter and returns the result. If
 a majority returns the same number, and no server returns a higher one, that number is the token. Otherwise the client
 writes the highest number back to the servers. That number becomes the token once a majority confirms it. A server
-confirms only while this attempt still holds the lock on that server.
+confirms only while this attempt still holds the lock on that server, and only if that does not lower its number.
 
 A client always considers its lease over before the servers do. It counts from before it sent the request, and
 subtracts the clock drift.
@@ -94,7 +94,7 @@ class ClaimRequests(Protocol):
         ...
 
     def mark(self, number: int) -> Any:
-        """Return the request that sets the token. The reply is 1, or 0 if this attempt does not hold the node."""
+        """Return the request that sets the token. The reply is 1, or 0 if the node refuses."""
         ...
 
 

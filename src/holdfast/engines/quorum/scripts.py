@@ -215,14 +215,15 @@ return string.format('G %.0f %d', number, wanted)
 """,
 )
 
-# The arguments are those of TAKE, and the token that the client has settled on.
+# The arguments are those of TAKE, and the token that the client has settled on. A node that has given a higher number
+# refuses: its TAKE may have come late, after others had held the lock.
 MARK = Script(
     LAYOUT_LINE,
     NODE,
     _COMMON,
     _CLAIM,
     r"""
-if not ours or held[2] ~= attempt then return 0 end
+if not ours or held[2] ~= attempt or held[3] > tonumber(ARGV[9]) then return 0 end
 held[3] = tonumber(ARGV[9])
 raise(shard, math.max(number_of(shard), held[3]))
 store(h, held)
