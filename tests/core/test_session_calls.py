@@ -130,6 +130,16 @@ def test_a_reply_that_leaves_too_little_of_the_lease_is_renewed_first(runtime: R
     assert claim_state.deadline == START_S + 10.5 + trusted_s(15.0)
 
 
+def test_a_claim_that_enters_again_does_not_outlast_what_a_delayed_request_has_made(runtime: Runtime) -> None:
+    claim_state = new(runtime)
+    runtime.answers["enter"] = [request_lost, slow(runtime, 16.0)]
+    assert drive(runtime.session.enter(claim_state, nowait=False)).state is State.GONE
+    runtime.ask(runtime.engine.enter(LOCK, claim_state.claim, False))  # the request that seemed lost
+    runtime.time += 5.0
+    assert drive(runtime.session.enter(claim_state, nowait=False)).state is State.ADMITTED
+    assert claim_state.deadline < runtime.time + runtime.look().claims[0].remaining_s
+
+
 def test_a_claim_that_expired_on_the_way_is_told_as_gone(runtime: Runtime) -> None:
     claim_state = new(runtime)
     runtime.answers["enter"] = [slow(runtime, 16.0)]

@@ -90,6 +90,8 @@ class Session(EngineClient):
             await self._prepare(give_up_at)
         if not renewer.enters.try_take(claim_state):
             give_up_at = await self._wait_to_enter(claim_state, give_up_at)
+        # After the claim has expired, a delayed request may have made it anew. Entering would not renew that one.
+        may_be_older = claim_state.first_sent is None and claim_state.unknown
         if claim_state.first_sent is None:
             if claim_state.token and not claim_state.unknown:
                 # The earlier claim has expired. Another client may still be deleting it, and must not hit the new one.
@@ -117,7 +119,7 @@ class Session(EngineClient):
             raise
         finally:
             renewer.enters.give_back(claim_state, answered)
-        return await self._entered(claim_state, sent, status, nowait, give_up_at)
+        return await self._entered(claim_state, sent, status, nowait, give_up_at, may_be_older)
 
     async def _prepare(self, give_up_at: float) -> None:
         """Subscribe to signals if the engine needs that before a claim enters. Raises `Misuse` if closed."""
@@ -140,11 +142,11 @@ class Session(EngineClient):
         return self.runtime.now()
 
     async def _entered(
-        self, claim_state: ClaimState, sent: float, status: ClaimStatus, nowait: bool, give_up_at: float
+        self, claim_state: ClaimState, sent: float, status: ClaimStatus, nowait: bool, give_up_at: float, renews: bool
     ) -> ClaimStatus:
         if status.state is State.ADMITTED or status.state is State.WAITING:
             self._record(claim_state, sent, status)
-            if claim_state.deadline - self.runtime.now() < claim_state.claim.ttl_s / 3:
+            if renews or claim_state.deadline - self.runtime.now() < claim_state.claim.ttl_s / 3:
                 return await self.renew_one(claim_state, give_up_at)
             return status
         self.renewer.remove(claim_state)
@@ -184,7 +186,7 @@ class Session(EngineClient):
             if isinstance(reply, Exception):
                 statuses.append(await self.enter(claim_state, nowait, give_up_at))
             else:
-                statuses.append(await self._entered(claim_state, sent, reply, nowait, give_up_at))
+                statuses.append(await self._entered(claim_state, sent, reply, nowait, give_up_at, renews=False))
         return statuses
 
     async def renew_one(self, claim_state: ClaimState, give_up_at: float = NEVER_S) -> ClaimStatus:
