@@ -333,6 +333,17 @@ def test_names_that_are_used_once_leave_only_the_key_that_they_share(user: User,
     assert server.client.keys("*") == [b"holdfast:{:}:t"]
 
 
+def test_a_new_queue_inherits_nothing_from_keys_that_outlived_their_hash(user: User, server: Server) -> None:
+    """The hash expires alone if the clock leaps and is set back. It may also be evicted."""
+    permit = Turnstile("semaphore", "one", 1)
+    user.enter("holder", permit)
+    user.enter("waiter", permit)
+    server.client.delete(*server.client.keys("*}:h"))
+    assert [user.enter(id, permit).state for id in ("first", "second")] == [State.ADMITTED, State.WAITING]
+    user.leave("first", permit)
+    assert [(claim.id, claim.admitted) for claim in user.look(permit).claims] == [("second", True)]
+
+
 def test_a_clock_stepped_back_does_not_lock_for_ever(user: User, server: Server) -> None:
     permit = Turnstile("semaphore", "one", 1)
     user.enter("holder", permit)

@@ -309,6 +309,7 @@ end
 local last = call('GET', s.t)
 local text, _, older = next_token(KEYS[7], last, 0, ARGV[11] == '3' or is_trace(last))
 if ARGV[11] == '2' and s.admitted + s.waiting == 0 and not older then return publish('L ' .. LAYOUT .. '.1') end
+if s.admitted + s.waiting == 0 then call('DEL', s.a, s.w, s.e) end  -- they may have outlived an earlier hash
 local token = tonumber(text)
 s.last, s.longest = math.max(s.last, now + ttl), math.max(s.longest, ttl)
 if s.waiting == 0 then s.capacity = capacity end
