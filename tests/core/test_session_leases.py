@@ -84,6 +84,22 @@ def test_a_release_while_the_loss_is_being_told_hears_of_it(runtime: Runtime) ->
     assert len(heard) == 1
 
 
+def test_a_waiters_failed_renewal_is_not_repeated_for_a_lease_without_renewals(runtime: Runtime) -> None:
+    other = Claim("other", 1, TTL_S)
+    runtime.ask(runtime.engine.enter(LOCK, other, False))
+    claim_state = lease.new_claim_state(runtime.session, LockSpec(LOCK, renew=False))
+    drive(runtime.session.enter(claim_state, nowait=False))
+
+    def admitted_meanwhile(do: Any) -> Any:
+        runtime.ask(runtime.engine.leave(LOCK, other.id, False))
+        runtime.session.mark_held(claim_state)
+        return request_lost(do)
+
+    runtime.answers["renew"] = [admitted_meanwhile]
+    rounds(runtime, TTL_S)
+    assert (claim_state.admitted, claim_state.ended) == (True, "lost")
+
+
 def test_many_leases_are_renewed_in_one_call(runtime: Runtime) -> None:
     """Taken within a twelfth of the lease's length of each other."""
     many = []

@@ -261,6 +261,8 @@ class Renewer(ClaimRegistry):
                 claim_state.unknown = True
                 if sent + trusted_s(claim.ttl_s) < claim_state.deadline < NEVER_S:
                     continue  # a later renewal has succeeded meanwhile
+                if claim_state.admitted and not claim_state.is_renewed and sent <= claim_state.admitted_at:
+                    continue  # it was renewed only for as long as it waited
                 claim_state.due = again_at
                 claim_state.check_at = NEVER_S
                 self.mark_unsure(claim_state, error)
