@@ -187,8 +187,8 @@ class PartitionLease(Lease):
         this or a later owner reports again. None clears it. A partition without a report is assumed to have the average
         load.
 
-        The call returns at once. The latest report is sent to the engine every few seconds, provided that this member
-        still owns the partition.
+        The call returns at once. The member stores the loads of its partitions every few seconds, if they have changed
+        by more than a tenth in all.
 
         Raises `Misuse` if ``load`` is negative or not finite. Raises `Unsupported` if there are too many partitions for
         the engine to store their loads.
