@@ -60,12 +60,12 @@ class MySqlServer(ServerProcess):
         user = ["--user=root"] if os.geteuid() == 0 else []
         # MySQL's X plugin would listen on a fixed port of all addresses.
         options = ["--bind-address=127.0.0.1", "--loose-mysqlx=OFF", "--performance-schema=OFF", "--skip-log-bin"]
-        return [program, "--no-defaults", *self._base(program), f"--datadir={self.data}", *user, *options]
+        return [program, "--no-defaults", *self._folders(program), *user, *options]
 
-    @staticmethod
-    def _base(program: str) -> list[str]:
-        base = Path(program).resolve().parent.parent
-        return [f"--basedir={base}"] if programs_folder("mysql") else []
+    def _folders(self, program: str) -> list[str]:
+        base = [f"--basedir={Path(program).resolve().parent.parent}"] if programs_folder("mysql") else []
+        # A server that starts deletes all temporary tables in its tmpdir, also those of other servers.
+        return [*base, f"--datadir={self.data}", f"--tmpdir={self.folder}"]
 
     def _create(self) -> None:
         """Create the server's data folder with an empty database."""
@@ -79,7 +79,7 @@ class MySqlServer(ServerProcess):
             command = [*self._program(), "--initialize-insecure"]
         else:
             options = ["--auth-root-authentication-method=normal", "--skip-test-db"]
-            command = [installer, "--no-defaults", *self._base(program), f"--datadir={self.data}", *user, *options]
+            command = [installer, "--no-defaults", *self._folders(program), *user, *options]
         self.run_program(command)
 
     @staticmethod
