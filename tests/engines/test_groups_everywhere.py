@@ -14,6 +14,7 @@ import pytest
 import holdfast
 from holdfast import aio
 from holdfast.lab.servers import eventually
+from tests.support.pauses import pause
 from tests.support.peer import Peer
 from tests.support.redis_live import LiveRedis
 
@@ -62,14 +63,14 @@ def test_a_stopped_member_is_suspect_then_gone_and_the_others_are_alive(url: str
 
         assert kinds("JOINED") == ["JOINED"]
         eventually(lambda: alive() == [b"other", b"stopped"])
-        stopped.signal(signal.SIGSTOP)
+        pause(stopped.process, url)
         assert kinds("SUSPECT", "GONE", "LEFT")[-1] == "SUSPECT"
         eventually(lambda: alive() == [b"other"])
         stopped.signal(signal.SIGCONT)
         assert kinds("ALIVE", "GONE", "LEFT")[-1] == "ALIVE"
         assert stopped.do("state") == "HELD"
         eventually(lambda: alive() == [b"other", b"stopped"])
-        stopped.signal(signal.SIGSTOP)
+        pause(stopped.process, url)
         *before, last = kinds("GONE", "LEFT")
         assert (before[-1], last) == ("SUSPECT", "GONE")
         eventually(lambda: alive() == [b"other"] and not health.suspects())

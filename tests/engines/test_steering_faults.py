@@ -15,6 +15,7 @@ from holdfast import AcquireTimeout
 from holdfast._runtime.threads import drive
 from holdfast.lab.servers import eventually
 from holdfast.model import UNBOUNDED, Turnstile
+from tests.support.pauses import pause
 from tests.support.peer import FIRST_RELEASE, Peer
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.skipif(os.name == "nt", reason="needs SIGSTOP")]
@@ -36,6 +37,13 @@ def url(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(params=["SIGKILL", "SIGSTOP"])
 def fault(request: pytest.FixtureRequest) -> signal.Signals:
     return signal.Signals[request.param]
+
+
+def strike(peer: Peer, fault: signal.Signals) -> None:
+    if fault == signal.SIGSTOP:
+        pause(peer.process, peer.url)
+    else:
+        peer.signal(fault)
 
 
 @pytest.fixture
@@ -86,7 +94,7 @@ def test_the_named_candidate_follows_a_leader_that_fails_while_it_is_asked(
     stand_by(hf, b)
     stand_by(hf, c)
     ask(hf, asker, "c")
-    a.signal(fault)
+    strike(a, fault)
     assert asker.answer() == "c"
     assert (has_led(hf, "b"), has_led(hf, "c")) == (False, True)
     if fault == signal.SIGSTOP:
@@ -102,7 +110,7 @@ def test_another_candidate_leads_if_the_named_one_fails(
     stand_by(hf, b)
     stand_by(hf, c, SHORT_S)
     ask(hf, asker, "c")
-    c.signal(fault)
+    strike(c, fault)
     first.resign()
     token = b.answer()
     if fault == signal.SIGSTOP:
@@ -122,7 +130,7 @@ def test_one_candidate_leads_if_the_process_that_asks_fails(
     for peer in candidates.values():
         stand_by(hf, peer)
     ask(hf, asker, "c")
-    asker.signal(fault)
+    strike(asker, fault)
     first.resign()
     eventually(lambda: has_led(hf, "b") or has_led(hf, "c"))
     leader = hf.election("e").leader()
@@ -161,7 +169,7 @@ def test_a_declined_partition_and_a_weight_outlast_the_failure_of_another_member
     eventually(lambda: bad in failing.do("owned"))
     failing.do("change_weight", 2)
     until_shared({picky: 4, failing: 8})
-    failing.signal(fault)
+    strike(failing, fault)
     eventually(lambda: picky.do("owned") == [partition for partition in range(COUNT) if partition != bad])
     spare.do("share", "p", COUNT, LONG_S)
     assert bad in until_shared({picky: 6, spare: 6})[spare]
@@ -195,7 +203,7 @@ def test_the_load_of_a_partition_outlasts_the_failure_of_its_owner(
     until_shared(dict.fromkeys(peers, 4))
     loads = [15.0] + [1.0] * (COUNT - 1)
     failing = until_alone(0, loads, peers)
-    failing.signal(fault)
+    strike(failing, fault)
     until_alone(0, [], [peer for peer in peers if peer is not failing])
     assert hf.partitions("p", COUNT).assignment().loads == tuple(loads)
     if fault == signal.SIGSTOP:
@@ -218,7 +226,7 @@ def test_a_new_number_of_permits_counts_the_permits_of_a_failed_process_until_th
     late = start("late")
     with pytest.raises(AcquireTimeout):
         late.do("take_permit", "api", 3, LONG_S, 0)
-    failing.signal(fault)
+    strike(failing, fault)
     late.do("take_permit", "api", 3, LONG_S)
     third.release()
     with pytest.raises(AcquireTimeout):
@@ -236,7 +244,7 @@ def test_the_calls_of_a_failed_process_count_and_its_place_in_the_queue_blocks_n
     failing.order("call_within_limit", "api", 2, SHORT_S)
     queue = Turnstile("semaphore", "rate:api", 2)
     eventually(lambda: drive(hf.session.call(hf.session.engine.look(queue))).waiting)
-    failing.signal(fault)
+    strike(failing, fault)
     for period in (1, 1, 2):
         hf.rate_limit("api", 2, SHORT_S).wait(timeout_s=90)
         assert time.monotonic() - began >= period * SHORT_S

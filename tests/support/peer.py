@@ -39,6 +39,7 @@ class Peer:
     """The test's end of it."""
 
     def __init__(self, api: str, url: str, *, launcher: Sequence[str] = (), **options: Any) -> None:
+        self.url = url
         command = [*launcher, sys.executable, __file__, api, url, json.dumps(options)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
 

@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -23,6 +22,7 @@ from holdfast._commands.jobs.records import JobRecords
 from holdfast._commands.jobs.state import JobCounters
 from holdfast.lab.servers import eventually
 from tests.support.engines import ON_SESSIONS
+from tests.support.pauses import pause
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 
@@ -200,7 +200,7 @@ def test_a_member_that_was_stopped_past_its_lease_is_refused_and_goes_on(jobs: J
     waits = logging("while [ -e gate ]; do sleep 0.02; done")
     paused = jobs.start("--ttl", "7", "--workers", "1", "--partitions", "1", "--json", *waits, lines=[b"x"])
     eventually((jobs.folder / "log").exists)
-    _stop_outside_of_writes(paused, jobs.url)
+    pause(paused, jobs.url)
     gate.unlink()
     assert jobs.run("--ttl", "4", *logging())[0] == 0
     paused.send_signal(signal.SIGCONT)
@@ -208,20 +208,6 @@ def test_a_member_that_was_stopped_past_its_lease_is_refused_and_goes_on(jobs: J
     summary = json.loads(out)
     assert (code, summary["status"], summary["refused"], summary["done_by_others"]) == (0, "finished", 1, 1)
     assert len(jobs.results()) == 1
-
-
-def _stop_outside_of_writes(process: subprocess.Popen[bytes], url: str) -> None:
-    """SIGSTOP it, but not inside a SQLite transaction, where nobody else could write."""
-    with holdfast.connect(url, patience_s=0.3) as client:
-        for _ in range(50):
-            process.send_signal(signal.SIGSTOP)
-            try:
-                client.lock("probe", timeout_s=1).acquire().release()
-                return
-            except (holdfast.Unavailable, holdfast.AcquireTimeout):
-                process.send_signal(signal.SIGCONT)
-                time.sleep(0.02)
-    pytest.fail("could not be stopped outside of a write")
 
 
 @pytest.mark.ci

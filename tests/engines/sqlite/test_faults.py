@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import gc
-import os
 import signal
-import sqlite3
 import threading
 import time
 from collections.abc import Callable
@@ -24,6 +21,7 @@ from holdfast.engines.sqlite import listener
 from holdfast.lab.servers import eventually
 from tests.support.client_control import set_patience
 from tests.support.observer import Observer
+from tests.support.pauses import pause, wait_stopped
 from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
@@ -53,23 +51,6 @@ def waiter(pool: ThreadPoolExecutor, view: Observer, client: Any, ttl_s: float =
     future = pool.submit(wait)
     eventually(lambda: view.waiters("x") > before)
     return future
-
-
-def stopped(peer: Peer) -> None:
-    """Wait until it is."""
-    eventually(lambda: os.waitpid(peer.process.pid, os.WUNTRACED | os.WNOHANG)[0], what="it was never stopped")
-
-
-def paused_between_transactions(peer: Peer, url: str) -> None:
-    """Stop it, yet not while it writes: it would hold up everybody, which is another test."""
-    while True:
-        peer.signal(signal.SIGSTOP)
-        stopped(peer)
-        witness = sqlite3.connect(url.removeprefix("sqlite://"), timeout=0.5)
-        with contextlib.closing(witness), contextlib.suppress(sqlite3.OperationalError):
-            witness.execute("BEGIN IMMEDIATE")
-            return
-        peer.signal(signal.SIGCONT)
 
 
 # -- killed
@@ -198,7 +179,7 @@ def test_a_holder_paused_past_its_lease_is_told_and_refused_and_the_next_ones_da
 ) -> None:
     paused, client = start_peer(sqlite_url), connect(sqlite_url)
     token = paused.write("x", 1.5, "ledger", "first")
-    paused.signal(signal.SIGSTOP)
+    pause(paused.process, sqlite_url)
     lease = client.lock("x", ttl_s=60.0).acquire(timeout_s=60)
     opened = client.cell("ledger").open(lease)
     assert (opened.value, lease.token > token) == (b"first", True)
@@ -223,8 +204,7 @@ def test_a_paused_holder_keeps_its_lock_until_its_lease_ends(
 ) -> None:
     paused = start_peer(sqlite_url)
     token = paused.do("acquire", "x", 600.0)
-    paused.signal(signal.SIGSTOP)
-    stopped(paused)
+    pause(paused.process, sqlite_url)
     assert view.holders("x") == [token]  # each look would tombstone a dead one
     paused.signal(signal.SIGCONT)
     paused.do("release")
@@ -239,7 +219,7 @@ def test_a_waiter_that_is_paused_when_its_turn_comes_costs_its_lease_and_no_more
     eventually(lambda: view.waiters("x") == 1)
     with ThreadPoolExecutor(1) as pool:
         last = waiter(pool, view, client)
-        paused_between_transactions(paused, sqlite_url)
+        pause(paused.process, sqlite_url)
         lease.release()
         entered, _ = last.result()
         entered.release()
@@ -256,7 +236,7 @@ def test_a_process_stopped_inside_a_transaction_holds_others_up_until_it_goes_on
     lease = client.lock("held", ttl_s=1.2).acquire()
     culprit.do("acquire", "theirs", 60.0)
     culprit.order("signal_inside", signal.SIGSTOP)
-    stopped(culprit)
+    wait_stopped(culprit.process)
     set_patience(client, 0.6)
     with pytest.raises(Unavailable, match="busy"):
         client.lock("x").try_acquire()
