@@ -11,6 +11,7 @@ import argparse
 import dataclasses
 import json
 import math
+import re
 import shutil
 import subprocess
 import sys
@@ -70,9 +71,12 @@ def soaked(path: Path, of: str) -> list[Run]:
 def simulated(path: Path, of: str) -> list[Run]:
     """Return the results that ``python -m simulator --json`` wrote to ``path``.
 
-    ``of`` is the commit that was tested.
+    ``of`` is the commit that was tested. A traceback is cut down to its error, since it has this machine's paths.
     """
     lines = [json.loads(line) for line in path.read_text().splitlines()]
+    for line in lines:
+        for failure in line.get("failures", ()):
+            failure[1] = re.sub(r"Traceback \(most recent call last\):\n(  .*\n)+", "", failure[1])
     return [{"date": line["when"][:10], "commit": of, "machine": machine(), **line} for line in lines]
 
 

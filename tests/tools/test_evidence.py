@@ -34,6 +34,13 @@ def test_what_is_added_twice_is_kept_once(tmp_path: Path) -> None:
     assert [run["commit"] for run in evidence_page.load("simulator", tmp_path)] == ["abc"]
 
 
+def test_a_traceback_is_saved_without_its_paths(tmp_path: Path) -> None:
+    text = 'run: Traceback (most recent call last):\n  File "/some/where.py", line 1\n    f()\nKeyError: 1\n'
+    made = tmp_path / "sim.jsonl"
+    made.write_text(json.dumps({"when": "2026-11-25T17:00:00+00:00", "failures": [[7, text]]}) + "\n")
+    assert simulated(made, "abc")[0]["failures"] == [[7, "run: KeyError: 1\n"]]
+
+
 def test_the_results_of_another_commit_replace_the_old_ones(tmp_path: Path) -> None:
     for name, commit in (("a", "old"), ("b", "new"), ("c", "new")):
         add("tests", [{"name": name, "commit": commit}], tmp_path)
