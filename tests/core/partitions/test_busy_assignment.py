@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from holdfast.core.partitions.assigner import reassign
 from holdfast.model import Claim, Turnstile
 from tests.support.apis import Api, go
 from tests.support.ledger import Ledger
@@ -22,7 +24,7 @@ def api(request: pytest.FixtureRequest) -> Api:
 
 def hold_the_lock(hf: Any) -> None:
     """Leave a claim on the lock, as a member does that dies while it assigns."""
-    hf.engine.blocking_link().call(hf.engine.enter(LOCK, Claim("dead", 1, BUSY_S, "nobody"), True), 1.0)
+    hf.engine.blocking_link().call(hf.engine.enter(LOCK, Claim("dead", 1, BUSY_S, "nobody"), False), 1.0)
 
 
 async def with_a_decline_that_ends(hf: Any, share: Any) -> None:
@@ -115,6 +117,40 @@ def test_a_decline_that_waits_for_the_lock_is_not_shortened_by_the_release_befor
         declining = asyncio.ensure_future(lease.decline())
         await hf.clock.advance(BUSY_S + 300)
         await declining
+        assert 0 not in share.owned
+
+    Api("aio").run(scenario)
+
+
+def test_a_load_that_found_the_lock_taken_is_stored_soon_after_it_is_free(api: Api) -> None:
+    """Members that report in step would otherwise lose to the same one each time."""
+
+    async def scenario(hf: Any) -> None:
+        share = await go(hf.partitions("p", 4).join())
+        await go(hf.clock.advance(5))
+        hold_the_lock(hf)
+        await go(hf.clock.advance(2.5))  # so that no regular report is due when the lock becomes free
+        share.owned[0].report_load(7)
+        await go(hf.clock.advance(BUSY_S - 2.5 + 1))
+        assert (await go(hf.partitions("p", 4).assignment())).load_of(0) == 7
+
+    api.run(scenario)
+
+
+def test_a_decline_that_the_assignment_has_lost_counts_until_it_can_be_restored() -> None:
+    async def scenario(hf: Any) -> None:
+        share = await hf.partitions("p", 4).join()
+        await hf.clock.advance(5)
+        await share.owned[0].decline()
+        await hf.clock.advance(5)
+
+        def as_an_older_release(known: Any) -> Any:
+            hold_the_lock(hf)  # next in its queue
+            return replace(known, preferences=())
+
+        after = await reassign(hf.session, Turnstile("partitions", "p", 4, announces=True), 15, as_an_older_release, "")
+        await hf.clock.advance(10)
+        assert 0 in after.of(share.member_id)
         assert 0 not in share.owned
 
     Api("aio").run(scenario)

@@ -206,3 +206,11 @@ def test_the_retries_of_a_crowd_do_not_keep_a_busy_store_from_serving_it(seed: i
     crowd = Crowd(0.02, seed)
     crowd.run(40, most_s=60.0)
     assert +crowd.counts == {"served": 40}
+
+
+def test_a_rate_limits_waiters_do_not_poll_more_often_with_an_exact_clock() -> None:
+    rough, exact = Callers(1, 1), Callers(1, 1)
+    exact._engine.store.time = lambda timeout_s: 1e9 + exact.now  # type: ignore[method-assign]
+    for callers in (rough, exact):
+        callers.run(3, most_s=5 * Callers.PERIOD_S)
+    assert exact.counts["read"] < rough.counts["read"] / 2
