@@ -10,10 +10,12 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, Turnstile
 
+from .checks.breaches import Breaches
 from .clocks import EPOCH_S, Clock
 from .network import SLOW, Route
-from .plan import Plan
+from .plan import Fault, Plan
 from .scheduler import Scheduler
+from .steps import HostSteps, Steps
 
 
 class Environment:
@@ -42,6 +44,8 @@ class Environment:
         self.agreement = Verdict("agreement")
         self.disturbed_until = -1e9  # long ago, and finite, since histories are JSON
         """The time at which the last of the faults and slow messages so far is over."""
+        self.breaches = Breaches(self)
+        """The assumptions that faults have broken so far. Whatever injects a fault must record it here."""
         self.hosts: list[Any] = []
         """The machines that run the workload."""
         self.calm = False
@@ -52,9 +56,14 @@ class Environment:
         ]
         self.host_clocks, self.server_clocks = clocks[: plan.hosts], clocks[plan.hosts :]
         slowest = NEVER_S if plan.has_slow_messages else SLOW
-        route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, self.disturb)
-        self.request_routes = [[route() for _ in range(plan.nodes)] for _ in range(plan.hosts + 1)]
-        self.reply_routes = [[route() for _ in range(plan.nodes)] for _ in range(plan.hosts + 1)]
+        route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, self._slowed)
+        self.steps = Steps(self.scheduler, plan.hosts)
+        self.host_steps = [HostSteps(self.steps, self.scheduler, host) for host in range(plan.hosts + 1)]
+        servers = range(plan.nodes)
+        self.request_routes = [[route(partial(host.request, at)) for at in servers] for host in self.host_steps]
+        self.reply_routes = [[route(partial(host.reply, at)) for at in servers] for host in self.host_steps]
+        self.struck: list[Fault] = []
+        """The faults that have been injected so far, each with the time and the target that it really had."""
         self._finished: set[int] = set()
         self.is_finished = False
 
@@ -65,6 +74,10 @@ class Environment:
     def disturb(self, until: float) -> None:
         """Record that clients and their engine have a reason to disagree, up to the time ``until``."""
         self.disturbed_until = max(self.disturbed_until, until)
+
+    def _slowed(self, arrives_at: float) -> None:
+        self.disturb(arrives_at)
+        self.breaches.slowed(arrives_at)
 
     def restarted(self, host: int) -> None:
         """Mark the simulated machine ``host`` as unfinished because it has started a new process.

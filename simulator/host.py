@@ -5,6 +5,7 @@ continues the remaining work.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -63,11 +64,13 @@ class _Session(Session):
     """A session that notes each turnstile it uses, so that the checks know where to look."""
 
     turnstiles: dict[str, Turnstile]
+    on_claim: Callable[[str], None]
     let_go: set[str]
     """The ids of the claims that the session has stopped renewing on purpose, without releasing them."""
 
     def new_claim_state(self, turnstile: Turnstile, *args: Any, **options: Any) -> ClaimState:
         self.turnstiles[turnstile.address] = turnstile
+        self.on_claim(turnstile.address)
         return super().new_claim_state(turnstile, *args, **options)
 
     def detach(self, claim_state: ClaimState) -> None:
@@ -142,9 +145,11 @@ class Host:
         self.held, self.exposed, self.memory = {}, {}, {}
         environment.restarted(self.index)
         engine, link = self.backend.connect(self.index, self.clock, self.random, process, f"{self.name}.{self.starts}")
-        self.runtime = self._new_runtime(environment.scheduler, process, self.clock, link, self.random)
+        steps = environment.host_steps[self.index]
+        self.runtime = self._new_runtime(environment.scheduler, process, self.clock, link, self.random, steps)
         self.session = _Session(engine, self.runtime, patience_s=self.plan.patience_s, owner=self.name)
         self.session.turnstiles, self.session.let_go = environment.turnstiles, set()
+        self.session.on_claim = partial(environment.breaches.claimed, self.name)
 
     def kill(self) -> None:
         """Kill the process, and record the end of its leases."""

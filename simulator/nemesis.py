@@ -11,6 +11,7 @@ from .evictor import EVICTIONS, Operator
 from .host import Host, Interrupted
 from .network import Route
 from .plan import SERVER, Fault
+from .scheduler import Task
 
 
 class Nemesis:
@@ -26,8 +27,13 @@ class Nemesis:
         for when the last fault ends.
         """
         scheduler, plan = self._environment.scheduler, self._environment.plan
+        steps = self._environment.steps
+        steps.strike = self._strike
         for fault in plan.faults:
-            scheduler.at(fault.at, None, self._break, fault)
+            if fault.step and not fault.at:
+                steps.arm(fault)  # before the hosts, which have been started, send their first requests
+            else:
+                scheduler.at(fault.at, None, steps.arm if fault.step else self._break, fault)
         scheduler.at(plan.calm_at, None, self.calm)
 
     def calm(self, _: object = None) -> None:
@@ -38,18 +44,27 @@ class Nemesis:
                 self._heal(fault)
             self._environment.note("calm")
 
-    def _break(self, fault: Fault) -> None:
+    def _strike(self, fault: Fault, host: int, task: Task | None) -> None:
+        """Inject a fault whose step the ``task`` of a host has reached. From here on it is like any other."""
+        now = self._environment.scheduler.now
+        self._break(fault._replace(at=now, within_s=0.0, on=host if fault.on >= 0 else fault.on), task)
+
+    def _break(self, fault: Fault, task: Task | None = None) -> None:
         """Inject a fault and schedule its end. Skip it if it does not apply, for example because
         its target is already down.
         """
         if self._environment.calm or fault in self._broken:
             return
-        heal = self._inject(fault)
+        breaches = self._environment.breaches.threatened(fault, self._backend)
+        heal = self._inject(fault, task)
         if heal is None:
             return
+        self._environment.breaches.all += breaches
         self.done += 1
         self._environment.disturb(fault.until)
-        self._environment.note("fault", kind=fault.kind, of=_target(fault), until=fault.until, size=fault.size)
+        self._environment.struck.append(fault)
+        step = {"step": f"{fault.step}, {fault.moment}"} if fault.step else {}
+        self._environment.note("fault", kind=fault.kind, of=_target(fault), until=fault.until, size=fault.size, **step)
         if fault.for_s:
             self._broken[fault] = heal
             self._environment.scheduler.at(fault.until, None, self._heal, fault)
@@ -61,7 +76,7 @@ class Nemesis:
             heal()
             self._environment.note("healed", kind=fault.kind, of=_target(fault))
 
-    def _inject(self, fault: Fault) -> Callable[[], object] | None:
+    def _inject(self, fault: Fault, task: Task | None) -> Callable[[], object] | None:
         """Inject a fault, and return a function that ends it.
 
         Return None if the fault does not apply, for example because its target is already down.
@@ -71,10 +86,10 @@ class Nemesis:
             operator.start()
             return operator.stop
         if fault.on >= 0:
-            return self._break_host(fault, self._hosts[fault.on])
+            return self._break_host(fault, self._hosts[fault.on], task)
         return self._backend.broken(SERVER - fault.on, fault)
 
-    def _break_host(self, fault: Fault, host: Host) -> Callable[[], object] | None:
+    def _break_host(self, fault: Fault, host: Host, task: Task | None) -> Callable[[], object] | None:
         """Inject a fault into a simulated machine, and return the function that heals it."""
         process = host.process
         if process is None:
@@ -90,8 +105,8 @@ class Nemesis:
                 host.kill()
                 return host.start
             case "interrupt":
-                task = next(iter(host.exposed), None)
-                if task is None or process.backlog is not None:
+                task = task or next(iter(host.exposed), None)
+                if task is None or task not in host.exposed or process.backlog is not None:
                     return None
                 task.interrupt(Interrupted())
                 return nothing
@@ -116,7 +131,8 @@ class Nemesis:
         servers = _servers(fault, self._environment.plan.nodes)
         requests = [self._environment.request_routes[host.index][at] for at in servers]
         replies = [self._environment.reply_routes[host.index][at] for at in servers]
-        one_way = {"cut there": requests, "mute": requests, "cut back": replies, "deaf": replies}
+        one_way = dict.fromkeys(("cut there", "mute", "late there"), requests)
+        one_way |= dict.fromkeys(("cut back", "deaf", "late back"), replies)
         routes = one_way.get(fault.kind, [*requests, *replies])
         for route in routes:
             match fault.kind:
@@ -124,6 +140,8 @@ class Nemesis:
                     route.hold()
                 case "double":
                     route.doubling = fault.size
+                case "late there" | "late back":
+                    route.late_until = fault.until
                 case _:
                     route.loss = fault.size if fault.kind == "lose" else 1.0
         return partial(_mend, routes, fault.kind)
@@ -153,5 +171,5 @@ def _mend(routes: Sequence[Route], kind: str) -> None:
             route.mend()
         elif kind == "double":
             route.doubling = 0.0
-        else:
+        elif kind in ("lose", "mute", "deaf"):
             route.loss = 0.0

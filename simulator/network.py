@@ -28,7 +28,10 @@ class Route:
     other.
     """
 
-    __slots__ = ("_last", "_on_slow", "_random", "_scheduler", "base_s", "doubling", "held", "loss", "slowest")
+    __slots__ = (
+        "_last", "_on_slow", "_random", "_scheduler", "_tap", "base_s", "doubling", "held", "late_until", "loss",
+        "slowest",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -38,7 +41,9 @@ class Route:
         slowest: float,
         one_connection: bool,
         on_slow: Callable[[float], None],
+        tap: Callable[[Process, Act], Act],
     ) -> None:
+        self._tap = tap  # sees each message as it is sent, and returns what to do when it arrives
         self._on_slow = on_slow  # is given the time at which a slow message arrives
         # The arrival time of the last message sent, used to keep messages in order. None if they may be reordered.
         self._last = 0.0 if one_connection else None
@@ -48,6 +53,7 @@ class Route:
         self.slowest = slowest  # the longest delay, as a multiple of `base_s`
         self.loss = 0.0  # the share of messages that are lost
         self.doubling = 0.0  # the share of messages that arrive twice, the second time late
+        self.late_until = 0.0  # the next message arrives no sooner
         self.held: list[tuple[Process, Act, Any]] | None = None  # the messages that wait while the route is cut
 
     def carry(self, process: Process, act: Act, arg: Any) -> None:
@@ -55,12 +61,15 @@ class Route:
 
         An injected fault may drop the message, or hold it back until the network is restored.
         """
+        self._send(process, self._tap(process, act), arg)
+
+    def _send(self, process: Process, act: Act, arg: Any) -> None:
         if self.loss and self._random() < self.loss:
             return
         if self.held is not None:
             self.held.append((process, act, arg))
             return
-        when = self._scheduler.now + self.delay_s()
+        when, self.late_until = max(self._scheduler.now + self.delay_s(), self.late_until), 0.0
         if self._last is not None:
             self._last = when = max(when, self._last)
         self._scheduler.at(when, process, act, arg)
@@ -90,4 +99,4 @@ class Route:
         """End a simulated network outage on this route, and deliver the messages that were held back during it."""
         held, self.held = self.held, None
         for process, act, arg in held or ():
-            self.carry(process, act, arg)
+            self._send(process, act, arg)

@@ -14,36 +14,10 @@ from typing import Any, NamedTuple
 
 from .clocks import DRIFT
 from .constants import Choices, Drawn, draw
-
-SERVER = -1
-"""The number that identifies the first server as the target of a simulated fault (in `Fault.on`).
-
-Servers are numbered -1, -2, -3 and so on. Client machines are numbered 0, 1, 2 and so on.
-"""
-
+from .faults import OF_SERVERS, SERVER, Fault, at_steps
 
 KEYS = "xyz"
 """The names of the locks in a run. A run uses the first one, two or three."""
-
-
-class Fault(NamedTuple):
-    """A fault to inject into a simulated run. It starts at time ``at``, affects the machine ``on``,
-    and lasts ``for_s`` seconds.
-
-    The meaning of ``size`` depends on ``kind``. For lost or duplicated messages, it is the fraction of messages
-    affected. For a clock jump, it is the jump in seconds. For clock drift, it is the clock's speed, where 1 is normal.
-    """
-
-    at: float
-    kind: str
-    on: int
-    for_s: float = 0.0
-    size: float = 0.0
-
-    @property
-    def until(self) -> float:
-        """The time at which the fault is healed."""
-        return self.at + self.for_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +100,8 @@ OF_HOSTS = ("pause", "kill", "lose", "double", "cut there", "cut back", "mute", 
 WILD = ("suspend", "drift")
 FORGETS = ("forget", "failover")
 STEPS = ("wall", "step back")
-KEY_COUNTS = (1, 1, 1, 2, 3)
+HOST_COUNTS = (2, 2, 3, 3, 3, 3, 3, 4)
+KEY_COUNTS = (1, 1, 1, 1, 1, 1, 2, 3)
 LEAST_TTL_S = 0.2
 IDLE_SHARE = 0.1
 
@@ -148,6 +123,9 @@ class Ranges(NamedTuple):
     server_faults: Sequence[str]
     wild_server_faults: Sequence[str]
     evictions: Sequence[str]
+    steps: Sequence[str]
+    """The kinds of request and of round at which faults may strike."""
+    server_faults_at_steps: bool
     constants: Choices
 
 
@@ -155,7 +133,7 @@ def make(protocol: str, seed: int, ranges: Ranges) -> Plan:
     """Return the settings, constants and faults that a seed draws. One run in four is wild."""
     random = Random(f"{protocol}:{seed}")
     servers = random.choice(ranges.nodes)
-    hosts = random.choice((2, 2, 2, 2, 2, 3, 3, 4))
+    hosts = random.choice(HOST_COUNTS)
     rounds = min(ranges.most_rounds, random.choice((1, 1, 1, 2, 2, 3)))
     ttl_s = random.choice(ranges.ttls_s)
     least_ttl_s = max(min(ttl_s, LEAST_TTL_S), ttl_s * random.choice((1.0, 1.0, 0.5, 0.2)))
@@ -168,6 +146,10 @@ def make(protocol: str, seed: int, ranges: Ranges) -> Plan:
     kinds = _kinds(random, ranges, tame=tame)
     count = random.choice((0, 1, 2, 2, 3, 4, 6))
     faults = [_fault(random, kinds, hosts, servers, lasts_s, ttl_s) for _ in range(count)]
+    if faults:  # so that some runs have none at all
+        of_servers = _at_steps_of_servers(kinds, servers) if ranges.server_faults_at_steps else []
+        stream = Random(f"{protocol}:{seed}:steps")
+        faults += at_steps(stream, ranges.steps, of_servers, lasts_s + ttl_s, (least_ttl_s, ttl_s, ttl_s))
     # A server that has lost data takes its next tokens from its wall clock, which therefore must not be set back.
     if any(fault.kind in FORGETS for fault in faults):
         faults = [fault for fault in faults if not (fault.kind in STEPS and fault.on <= SERVER)]
@@ -202,6 +184,21 @@ def _kinds(random: Random, ranges: Ranges, *, tame: bool) -> list[tuple[str, int
     return ([kind for kind in kinds if kind in chosen] or kinds) + 3 * favoured
 
 
+def _at_steps_of_servers(kinds: Sequence[tuple[str, int | None]], nodes: int) -> list[tuple[str, int]]:
+    """Return those of a run's kinds of fault that can hit a server at a step, each with every possible target."""
+    return [
+        (kind, SERVER - node)
+        for kind, _ in dict.fromkeys(kinds)
+        if kind in OF_SERVERS
+        for node in range(_targets(kind, nodes))
+    ]
+
+
+def _targets(kind: str, nodes: int) -> int:
+    """Return how many of the servers a fault may hit. Only a minority may lose its data."""
+    return (nodes - 1) // 2 if kind == "wipe" else nodes
+
+
 def _rate(random: Random) -> float:
     """Return a random speed for a healthy simulated clock, between ``1 - DRIFT`` and ``1 + DRIFT``."""
     return 1.0 + DRIFT * random.choice((0.0, -1.0, 1.0, random.uniform(-1, 1)))
@@ -229,8 +226,7 @@ def _fault(
     fault starts within the first ``lasts_s`` seconds. Its duration is scaled to the lease TTL ``ttl_s``.
     """
     kind, whom = random.choice(kinds)
-    minority = (nodes - 1) // 2
-    on = random.randrange(hosts) if whom is None else SERVER - random.randrange(minority if kind == "wipe" else nodes)
+    on = random.randrange(hosts) if whom is None else SERVER - random.randrange(_targets(kind, nodes))
     for_s = ttl_s * random.choice((0.1, 0.5, 1.0, 1.5, 2.5)) * random.uniform(0.5, 1.0)
     size = 0.0
     match kind:

@@ -158,6 +158,8 @@ def plan_of(protocol: str, seed: int) -> Plan:
         server_faults=backend.faults,
         wild_server_faults=backend.wild_faults,
         evictions=EVICTIONS if backend.leases else (),
+        steps=backend.steps,
+        server_faults_at_steps=backend.leases,  # a store's workloads place the losses of data by the time
         constants={**CORE, **backend.constants} if backend.leases else backend.constants,
     )
     plan = make(protocol, seed, ranges)

@@ -15,6 +15,7 @@ from holdfast.model import NEVER_S, Signal, Turnstile
 
 from .clocks import Clock
 from .scheduler import Dead, Process, Scheduler, Task, Wake, suspended
+from .steps import HostSteps
 from .task_tools import BlockCanceller, TaskLock
 
 T = TypeVar("T")
@@ -74,14 +75,22 @@ class SimulatedRuntime:
     It takes the place of the real runtime, which uses threads or asyncio.
     """
 
-    def __init__(self, scheduler: Scheduler, process: Process, clock: Clock, link: Link, random: Random) -> None:
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        process: Process,
+        clock: Clock,
+        link: Link,
+        random: Random,
+        steps: HostSteps | None = None,
+    ) -> None:
         self.link = link
         self.inbox = link.inbox
         self.now = clock.now
         self.wall = clock.wall
         self.random = random.random
-        self.call = link.call
-        self.call_many = link.call_many
+        self.call = steps.of_call(link.call) if steps else link.call
+        self.call_many = steps.of_batch(link.call_many) if steps else link.call_many
         self.listen = link.listen
         self.watch = link.watch
         self.unwatch = link.unwatch

@@ -14,6 +14,7 @@ from holdfast.model import Snapshot
 from ..clocks import Clock
 from ..constants import Choices
 from ..environment import Environment
+from ..faults import SIGNAL
 from ..plan import Fault, Plan
 from ..scheduler import Process
 
@@ -46,10 +47,14 @@ class Backend:
     """The faults of servers under which all guarantees hold."""
     wild_faults: ClassVar[tuple[str, ...]]
     """The faults of servers that can give a lock two holders. Only wild runs have them."""
+    steps: ClassVar[tuple[str, ...]] = ("enter", "renew", "leave", "open", "put", "read", "look", SIGNAL)
+    """The kinds of request, and of rounds within them, at which faults strike. One listed twice may get two."""
     leases: ClassVar[bool] = True
     """Whether the backend has turnstiles. The nodes of a store have none."""
     notice_s: float = 0.0
     """How long a waiter may take to learn of its turn because the engine polls, on top of the network's delays."""
+    clock_reading_s: float = 0.0
+    """How long clients go by one reading of the server's clock, if they read it at all."""
     constants: ClassVar[Choices] = {}
     """The constants of the engine that each seed draws anew, besides those of the core."""
 

@@ -121,6 +121,7 @@ class Documents(Backend):
     one_connection = False
     faults: ClassVar[tuple[str, ...]] = ("halt", "bounce", "hang up", "step back")
     wild_faults: ClassVar[tuple[str, ...]] = ("server drift", "server leap", "wall")
+    steps = (*Backend.steps, "document read", "document write", "document write", "document delete", "document time")
     constants = CONSTANTS
 
     def __init__(self, environment: Environment) -> None:
@@ -138,7 +139,7 @@ class Documents(Backend):
         world = self._environment
         routes = world.request_routes[host][0], world.reply_routes[host][0]
         skew_s = Random(f"{world.plan.seed}:{host}:skew").choice((0.0, SKEW_S))
-        wire = Wire(world.scheduler, process, clock, random, self.server, routes, skew_s)
+        wire = Wire(world.scheduler, process, clock, random, self.server, routes, skew_s, world.host_steps[host])
         machine = machines_of(world.plan).format(host=host, inbox=inbox)
         return DocumentEngine(self.server.store), DocumentLink(wire, inbox, machine)
 

@@ -22,6 +22,7 @@ from holdfast.model import NEVER_S, Turnstile
 from ..clocks import Clock
 from ..network import Route
 from ..scheduler import Process, Scheduler, Task, Wake, suspended
+from ..steps import HostSteps
 from .documents_server import BLOCKING, DocumentServer
 
 T = TypeVar("T")
@@ -48,7 +49,9 @@ class Wire:
         server: DocumentServer,
         routes: tuple[Route, Route],
         skew_s: float,
+        steps: HostSteps,
     ) -> None:
+        self._steps = steps
         self._skew_s = skew_s
         """How far the server that tells this client a rough time is behind the store's other servers."""
         self.clock, self.random, self.server = clock, random, server
@@ -68,6 +71,12 @@ class Wire:
 
     async def exchange(self, step: Step, alarm: Alarm | None = None) -> Any:
         """Carry out a step, and return its reply. If ``alarm`` rings first, return True."""
+        if isinstance(step, Call) and step.method not in BLOCKING:
+            kind = f"document {step.method.removeprefix('rough_')}"
+            return await self._steps.take(kind, self._exchange, step, alarm)
+        return await self._exchange(step, alarm)
+
+    async def _exchange(self, step: Step, alarm: Alarm | None) -> Any:
         scheduler, wake = self._scheduler, Wake(self._scheduler.task)
         if isinstance(step, Call) and step.method in ("time", "rough_time"):
             return await self._read_clock(step, wake)

@@ -47,9 +47,9 @@ class Stream:
         self._early: dict[int, Any] = {}
 
     def send(self, message: Any) -> None:
-        if self._route.loss:
-            self._environment.disturb(self._environment.scheduler.now + 2 * listener.PING_S)
         self._route.carry(_KERNELS, self.arrive, (next(self.numbers), message))
+        if self._route.loss:  # which may have begun with this message
+            self._environment.disturb(self._environment.scheduler.now + 2 * listener.PING_S)
 
     def arrive(self, numbered: tuple[int, Any]) -> None:
         self._early[numbered[0]] = numbered[1]

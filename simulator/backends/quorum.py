@@ -24,6 +24,7 @@ from ..scheduler import Process
 from . import real_redis
 from .base import Backend, Heal, broken
 from .quorum_link import NodeWire, QuorumLink, SimulatedTasks
+from .quorum_rounds import ROUNDS
 from .quorum_server import QuorumServer
 from .real_redis import Database
 
@@ -42,6 +43,7 @@ class Quorum(Backend):
     ttls_s = (0.3, 0.5, 1.0)
     faults = ("halt", "bounce", "wipe", "step back", "hang up")
     wild_faults = ("server drift", "server leap")
+    steps = (*Backend.steps, *ROUNDS)
     constants: ClassVar[Choices] = {
         "engines.quorum.cell_copies.SETTLE_S": (0.001, 0.5),
         "engines.quorum.cell_openings.AT_ONCE_S": (0.0,),
@@ -91,7 +93,8 @@ class Quorum(Backend):
         environment, engine = self._environment, QuorumEngine(self._url)
         routes = zip(self._servers, environment.request_routes[host], environment.reply_routes[host], strict=True)
         tasks = SimulatedTasks(environment.scheduler, process, clock, in_turn=host % 2 == 0)
-        return engine, QuorumLink(engine, tasks, random, [NodeWire(*one) for one in routes], inbox)
+        wires = [NodeWire(*one) for one in routes]
+        return engine, QuorumLink(engine, tasks, random, wires, inbox, environment.host_steps[host])
 
     def broken(self, number: int, fault: Fault) -> Heal | None:
         server, self._empty_after = self._servers[number], -1

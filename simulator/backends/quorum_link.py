@@ -15,6 +15,7 @@ from holdfast.contract import Deliver
 from holdfast.engines.quorum.async_calls import AsyncQuorumCalls
 from holdfast.engines.quorum.engine import QuorumEngine
 from holdfast.engines.quorum.nodes import QuorumNodes
+from holdfast.engines.quorum.rounds import QuorumRound
 from holdfast.engines.quorum.signals import QuorumSubscription
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.model import NEVER_S, Turnstile
@@ -22,6 +23,8 @@ from holdfast.model import NEVER_S, Turnstile
 from ..clocks import Clock
 from ..network import Route
 from ..scheduler import Dead, Process, Scheduler, Task, Wake, suspended
+from ..steps import HostSteps
+from .quorum_rounds import kind_of
 from .quorum_server import QuorumServer, Subscriber
 
 T = TypeVar("T")
@@ -212,8 +215,15 @@ class QuorumLink(AsyncQuorumCalls):
     """The link of one simulated client process."""
 
     def __init__(
-        self, engine: QuorumEngine, tasks: SimulatedTasks, random: Random, wires: Sequence[NodeWire], inbox: str
+        self,
+        engine: QuorumEngine,
+        tasks: SimulatedTasks,
+        random: Random,
+        wires: Sequence[NodeWire],
+        inbox: str,
+        steps: HostSteps,
     ) -> None:
+        self._steps = steps
         nodes = QuorumNodes(engine.targets, tasks.now, random.random)
         super().__init__(nodes, _Connections(tasks, nodes, wires), tasks)
         self.inbox = inbox
@@ -221,6 +231,9 @@ class QuorumLink(AsyncQuorumCalls):
         self._subscription = QuorumSubscription(len(wires), inbox, self._on_subscribed)
         self._listeners: list[_Wakeup] = []
         self._is_subscribing = False
+
+    async def _exchange(self, round: QuorumRound, until: float) -> list[Any]:
+        return await self._steps.take(kind_of(round), super()._exchange, round, until)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         subscription, tasks = self._subscription, self._simulated

@@ -34,6 +34,7 @@ from holdfast.model import Snapshot
 from ..clocks import Clock
 from ..constants import Choices
 from ..environment import Environment
+from ..faults import SIGNAL
 from ..plan import Fault, Plan
 from ..scheduler import Process, Task, Wake, suspended
 from .base import Backend, Heal, nothing
@@ -44,7 +45,7 @@ from .sqlite_machine import PATH, Machine
 PREFIX = SqliteEngine(PATH).prefix
 
 INSTEAD = dict.fromkeys(("lose", "double", "cut back", "mute"), "kill") | dict.fromkeys(
-    ("cut there", "deaf", "suspend", "drift"), "pause"
+    ("cut there", "deaf", "late there", "late back", "suspend", "drift"), "pause"
 )
 """What happens to a process in place of a fault of its network or of its own clock."""
 
@@ -60,6 +61,7 @@ class Sqlite(Backend):
         *("lose signals", "disk errors", "compaction", "visitor", "sleep", "reboot", "power cut", "wall"),
     )
     wild_faults = ("forget",)
+    steps = tuple(step for step in Backend.steps if step != SIGNAL)  # its signals have faults of their own
     constants: ClassVar[Choices] = {
         "engines.sqlite.claims.CHECKED_AHEAD": (1, 2),
         "engines.sqlite.claims.OLD_TOMBSTONES": (1,),
@@ -77,7 +79,7 @@ class Sqlite(Backend):
         self._environment = environment
         self._machine = machine = Machine(environment)
         environment.host_clocks[:] = [machine.clock] * len(environment.host_clocks)
-        self._checks = EndedClaims(machine, environment.plan)
+        self._checks = EndedClaims(machine, environment.plan, environment.struck)
         self._parked: list[Callable[[], None]] = []
         self._last_tokens = [0]
         # After its socket has overflowed, a client checks all its claims, but only so often.
@@ -94,15 +96,16 @@ class Sqlite(Backend):
         return plan.but(faults=tuple(faults), tame=not plan.has("forget"))
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
-        engine, link = self._client(process, inbox, "")
+        engine, link = self._client(process, inbox, "", host)
         return self._checks.check_replies(engine), link
 
-    def _client(self, process: Process, name: str, namespace: str) -> tuple[SqliteEngine, SqliteLink]:
+    def _client(self, process: Process, name: str, namespace: str, host: int) -> tuple[SqliteEngine, SqliteLink]:
         machine = self._machine
         inbox = name if name not in machine.processes else f"{name}-{len(machine.processes)}"
         engine = machine.engine(process, inbox, namespace)
         Task(machine.scheduler, process, self._outlive(inbox))
-        return engine, SqliteLink(machine, engine.process(), Loop(machine, process, self._anyone_dead, self._parked))
+        loop = Loop(machine, process, self._anyone_dead, self._parked)
+        return engine, SqliteLink(machine, engine.process(), loop, self._environment.host_steps[host])
 
     async def _outlive(self, inbox: str) -> None:
         """Wait for the end of a process, and then do what the kernel does."""
@@ -166,7 +169,8 @@ class Sqlite(Backend):
                 return machine.unlock
             case "visitor":
                 process = Process()
-                Task(machine.scheduler, process, self._visit(*self._client(process, "visitor", "elsewhere")))
+                client = self._client(process, "visitor", "elsewhere", self._environment.plan.hosts)
+                Task(machine.scheduler, process, self._visit(*client))
                 return nothing
             case "sleep":
                 return _together([self._pause(inbox) for inbox in machine.processes])

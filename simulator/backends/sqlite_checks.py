@@ -50,7 +50,8 @@ class Row(NamedTuple):
 class EndedClaims:
     """The checks of one run."""
 
-    def __init__(self, machine: Machine, plan: Plan) -> None:
+    def __init__(self, machine: Machine, plan: Plan, struck: list[Fault]) -> None:
+        self._struck = struck
         self.verdict = Verdict("ended claims")
         self._machine, self._plan = machine, plan
         self._died_at: dict[str, float] = {}
@@ -103,7 +104,7 @@ class EndedClaims:
         if not addresses or machine.is_alive(inbox):  # without a lock file, only the leases count
             return
         now = machine.scheduler.now
-        if not any(self._excuses(fault, now - bound_s, now) for fault in self._plan.faults):
+        if not any(self._excuses(fault, now - bound_s, now) for fault in self._struck):
             for address in addresses:
                 self._check_first_waiter(address, now - bound_s, machine.uptime() - bound_s)
         machine.scheduler.at(now + bound_s, None, self._probe, inbox)

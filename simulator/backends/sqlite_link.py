@@ -13,6 +13,7 @@ from holdfast.errors import HoldfastError
 from holdfast.model import Turnstile
 
 from ..scheduler import Process, Wake, suspended
+from ..steps import HostSteps
 from .single_server import Failure
 from .sqlite_machine import Machine, Receiver
 
@@ -26,9 +27,12 @@ class Thread:
     goes on when the task that waits for it is interrupted, as one of an executor does.
     """
 
-    def __init__(self, machine: Machine, inbox: str, work: Callable[[], Any], timeout_s: float, wake: Wake) -> None:
-        self._machine, self._inbox, self._work, self._wake = machine, inbox, work, wake
+    def __init__(
+        self, machine: Machine, inbox: str, work: Callable[[], Any], timeout_s: float, wake: Wake, steps: HostSteps
+    ) -> None:
+        self._machine, self._inbox, self._work, self._wake, self._steps = machine, inbox, work, wake, steps
         self.process = machine.processes[inbox]
+        self._on_commit = steps.request(0, self.process, self._commit)
         self._until = machine.clock.now() + timeout_s
         self._waits = self._begun = False
         self._began_at = 0.0
@@ -43,7 +47,7 @@ class Thread:
             return
         if machine.writer is None:
             machine.writer, self._begun, self._began_at = self, True, machine.clock.now()
-            machine.scheduler.at(machine.scheduler.now + machine.shortest_s / 4, self.process, self._commit)
+            machine.scheduler.at(machine.scheduler.now + machine.shortest_s / 4, self.process, self._on_commit)
             if machine.on_begin is not None:
                 machine.on_begin(self._inbox)
         elif machine.clock.now() >= self._until:
@@ -65,7 +69,7 @@ class Thread:
             outcome = Failure(error)
         finally:
             machine.began_at = None
-        machine.scheduler.at(machine.soon(), self.process, self._wake, outcome)
+        machine.scheduler.at(machine.soon(), self.process, self._steps.reply(0, self.process, self._wake), outcome)
 
 
 class Loop:
@@ -108,13 +112,14 @@ def _call(callback: Callable[[], object]) -> None:
 class SqliteLink:
     """Runs the calls of a production `SqliteProcess`, each in a simulated thread."""
 
-    def __init__(self, machine: Machine, client: SqliteProcess, loop: Loop) -> None:
+    def __init__(self, machine: Machine, client: SqliteProcess, loop: Loop, steps: HostSteps) -> None:
+        self._steps = steps
         self.inbox = client.inbox
         self._machine, self._client, self._loop = machine, client, loop
 
     async def in_thread(self, work: Callable[[], T], timeout_s: float) -> T:
         """Call ``work`` once the file's write lock is free. Raises `FileBusy` if that takes over ``timeout_s``."""
-        Thread(self._machine, self.inbox, work, timeout_s, Wake(self._machine.scheduler.task))
+        Thread(self._machine, self.inbox, work, timeout_s, Wake(self._machine.scheduler.task), self._steps)
         outcome = await suspended()
         if outcome.__class__ is Failure:
             raise outcome.error

@@ -83,6 +83,7 @@ class StoreClient:
         self._environment, self._servers, self._cell, self._process = environment, servers, cell, process
         self._scheduler, self._clock = environment.scheduler, clock
         self.now, self.random = clock.now, random.random
+        self._steps = environment.host_steps[host]
         self._request_routes = environment.request_routes[host]
         self._reply_routes = environment.reply_routes[host]
         self._numbers = {name: number for number, name in enumerate(servers)}
@@ -106,7 +107,7 @@ class StoreClient:
             step = next(operation)
             while True:
                 if isinstance(step, Round):
-                    step = operation.send(await self._exchange(step, until))
+                    step = operation.send(await self._steps.take(_kind(step), self._exchange, step, until))
                 else:
                     await self.refresh_map()
                     step = operation.send(self.map)
@@ -210,6 +211,11 @@ class StoreClient:
         raise Unsupported("nodes of a store have no locks")
 
     call = call_many = listen = watch = unwatch = _unsupported
+
+
+def _kind(round: Round) -> str:
+    """Return the kind of step that a round is: the class of its first request."""
+    return next((type(request).__name__ for some in round.requests.values() for request in some), "")
 
 
 class OpenedMapCell:

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from random import Random
-from typing import Any, ClassVar
+from typing import Any, ClassVar, get_args
 
 from holdfast.engines.memory import MemoryEngine
 from holdfast.store.data import marker as markers
 from holdfast.store.data.map import Server, StoreMap
-from holdfast.store.data.requests import JoinStore, SumRecords
+from holdfast.store.data.requests import JoinStore, NodeRequest, RaiseFence, SumRecords, WriteRecords
 from holdfast.store.maintenance.diagnosis import counts, to_compare
 
 from ..clocks import Clock
@@ -60,6 +60,7 @@ class StoreNodes(Backend):
         "halt", "bounce", "wipe", "part", "slow", "refuse", "amnesia", *("turn",) * 10,
     )  # fmt: skip
     wild_faults = ("server drift", "server leap")
+    steps = tuple(kind.__name__ for kind in (*get_args(NodeRequest), WriteRecords, RaiseFence))
     leases = False
     quorums: ClassVar[tuple[int, int, int]] = (3, 2, 2)
     """Three numbers: how many nodes store each key, how many must acknowledge a write, and
