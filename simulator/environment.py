@@ -11,9 +11,11 @@ from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, Turnstile
 
 from .checks.breaches import Breaches
+from .checks.deadlines import Deadlines
 from .clocks import EPOCH_S, Clock
+from .faults import Fault
 from .network import SLOW, Route
-from .plan import Fault, Plan
+from .plan import Plan
 from .scheduler import Scheduler
 from .steps import HostSteps, Steps
 
@@ -58,7 +60,9 @@ class Environment:
         slowest = NEVER_S if plan.has_slow_messages else SLOW
         route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, self._slowed)
         self.steps = Steps(self.scheduler, plan.hosts)
-        self.host_steps = [HostSteps(self.steps, self.scheduler, host) for host in range(plan.hosts + 1)]
+        self.deadlines = Deadlines(self)
+        answered = self.deadlines.answered
+        self.host_steps = [HostSteps(self.steps, self.scheduler, host, answered) for host in range(plan.hosts + 1)]
         servers = range(plan.nodes)
         self.request_routes = [[route(partial(host.request, at)) for at in servers] for host in self.host_steps]
         self.reply_routes = [[route(partial(host.reply, at)) for at in servers] for host in self.host_steps]

@@ -8,9 +8,9 @@ from functools import partial
 from .backends.base import Backend, nothing
 from .environment import Environment
 from .evictor import EVICTIONS, Operator
+from .faults import SERVER, Fault
 from .host import Host, Interrupted
 from .network import Route
-from .plan import SERVER, Fault
 from .scheduler import Task
 
 

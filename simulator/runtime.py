@@ -89,8 +89,8 @@ class SimulatedRuntime:
         self.now = clock.now
         self.wall = clock.wall
         self.random = random.random
-        self.call = steps.of_call(link.call) if steps else link.call
-        self.call_many = steps.of_batch(link.call_many) if steps else link.call_many
+        self.call: Any = steps.of_call(link.call) if steps else link.call
+        self.call_many: Any = steps.of_batch(link.call_many) if steps else link.call_many
         self.listen = link.listen
         self.watch = link.watch
         self.unwatch = link.unwatch

@@ -65,6 +65,11 @@ class Scheduler:
         assert task is not None, "only a task of the simulator can wait"
         return task
 
+    @property
+    def next_at(self) -> float | None:
+        """The time of the next planned action, if there is one."""
+        return self._due[0][0] if self._due else None
+
     async def rest(self, delay_s: float) -> None:
         """Make the running task sleep for ``delay_s`` seconds of simulated time. Drift of its
         machine's clock has no effect.

@@ -128,7 +128,7 @@ class Simulation:
         plan, events = self.plan, by_time(self.environment.events)
         judged = self.workload.judge(plan, evicted.forgiven(events))
         verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens, self.agreement.verdict]
-        verdicts += self.backend.verdicts()
+        verdicts += [self.environment.deadlines.verdict, *self.backend.verdicts()]
         # Check that no client got a lock after being evicted from its queue. Skip this check if a server's disk was
         # wiped, because the server may then have forgotten the eviction.
         if plan.tame and not plan.has("wipe"):

@@ -19,6 +19,9 @@ Kinds = tuple[str, ...]
 Strike = Callable[[Fault, int, Task | None], None]
 """Injects a fault for the host with this index, whose task is at the step."""
 
+Answered = Callable[[int, str, float], None]
+"""Learns that the host with this index has the reply to a request of this kind, after so many seconds."""
+
 
 class Steps:
     """The faults of a run that wait for their steps."""
@@ -51,7 +54,8 @@ class Steps:
 class HostSteps:
     """The steps of one host. Its runtime and its link report the requests, and its routes report the messages."""
 
-    def __init__(self, steps: Steps, scheduler: Scheduler, host: int) -> None:
+    def __init__(self, steps: Steps, scheduler: Scheduler, host: int, answered: Answered) -> None:
+        self._answered = answered
         self._steps, self._scheduler, self._host = steps, scheduler, host
         self._under_way: dict[Task, Kinds] = {}
         self._served: dict[int, tuple[Kinds, Task | None]] = {}  # the request that each server has yet to answer
@@ -60,7 +64,7 @@ class HostSteps:
 
     async def take(self, kind: str, send: Callable[..., Awaitable[T]], *args: Any) -> T:
         """Return ``await send(*args)``, which is a request or a round of this kind."""
-        task = self._scheduler.task
+        task, began = self._scheduler.task, self._scheduler.now
         outer = self._under_way.get(task, ())
         self._under_way[task] = (*outer, kind)
         try:
@@ -69,6 +73,7 @@ class HostSteps:
             reply = await send(*args)
             if self._steps.waiting:
                 await self._reach(kind, USES)
+            self._answered(self._host, kind, self._scheduler.now - began)
             return reply
         finally:
             if outer:

@@ -18,7 +18,8 @@ from holdfast.model import ClaimView, Snapshot
 from ..clocks import Clock
 from ..constants import Choices
 from ..environment import Environment
-from ..plan import Fault, Plan
+from ..faults import Fault
+from ..plan import Plan
 from ..scheduler import Process
 from . import documents_leftovers, documents_newcomer
 from .base import Backend, Heal, broken

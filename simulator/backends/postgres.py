@@ -21,7 +21,8 @@ from ..checks.fault_free import ORDERED_TRIPS, TRIPS
 from ..clocks import Clock
 from ..environment import Environment
 from ..evictor import EVICTIONS
-from ..plan import Fault, Plan
+from ..faults import Fault
+from ..plan import Plan
 from ..scheduler import Process
 from . import real_postgres
 from .base import Heal, nothing

@@ -14,18 +14,21 @@ from holdfast.engines.quorum.engine import QuorumEngine
 from holdfast.engines.quorum.nodes import NOT_ASKED, QuorumNodes
 from holdfast.engines.quorum.rounds import SITTING_OUT, QuorumRound
 from holdfast.errors import Unavailable
+from holdfast.lab.checkers import Verdict
 from holdfast.model import Snapshot
 
 from ..clocks import Clock
 from ..constants import Choices, of_scripts
 from ..environment import Environment
-from ..plan import SERVER, Fault, Plan
+from ..faults import SERVER, Fault
+from ..plan import Plan
 from ..scheduler import Process
 from . import real_redis
 from .base import Backend, Heal, broken
-from .quorum_link import NodeWire, QuorumLink, SimulatedTasks
+from .quorum_grants import FailedAttempts
+from .quorum_link import QuorumLink, SimulatedTasks
 from .quorum_rounds import ROUNDS
-from .quorum_server import QuorumServer
+from .quorum_server import NodeWire, QuorumServer
 from .real_redis import Database
 
 T = TypeVar("T")
@@ -84,6 +87,7 @@ class Quorum(Backend):
         # No connection is opened to these addresses.
         self._url = "redis+quorum://" + ",".join(f"127.0.0.1:{1 + number}" for number in range(len(clocks)))
         self._empty_after = -1  # the number of requests after which all queues were seen empty
+        self._attempts = FailedAttempts(environment)
         self._reader = QuorumEngine(self._url)
         self._scratch = [Database(len(clocks) + number, clock.wall, constants) for number, clock in enumerate(clocks)]
         for scratch in self._scratch:
@@ -94,7 +98,7 @@ class Quorum(Backend):
         routes = zip(self._servers, environment.request_routes[host], environment.reply_routes[host], strict=True)
         tasks = SimulatedTasks(environment.scheduler, process, clock, in_turn=host % 2 == 0)
         wires = [NodeWire(*one) for one in routes]
-        return engine, QuorumLink(engine, tasks, random, wires, inbox, environment.host_steps[host])
+        return engine, QuorumLink(engine, tasks, random, wires, inbox, environment.host_steps[host], self._attempts)
 
     def broken(self, number: int, fault: Fault) -> Heal | None:
         server, self._empty_after = self._servers[number], -1
@@ -106,6 +110,9 @@ class Quorum(Backend):
                 return server.start
             case _:
                 return broken(self._environment, server, fault)
+
+    def verdicts(self) -> list[Verdict]:
+        return [self._attempts.verdict]
 
     def queues(self) -> list[Snapshot]:
         """Look at the nodes themselves, since a look on a quorum admits nobody and removes nothing.

@@ -6,39 +6,31 @@ import inspect
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from random import Random
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from holdfast._transport.redis.connections import SharedRedisConnection
 from holdfast._transport.redis.nodes.async_connections import AsyncNodeConnection
 from holdfast._transport.redis.protocol import CHANNELS
-from holdfast.contract import Deliver
+from holdfast.contract import Deliver, Request
 from holdfast.engines.quorum.async_calls import AsyncQuorumCalls
-from holdfast.engines.quorum.engine import QuorumEngine
+from holdfast.engines.quorum.engine import QuorumEngine, QuorumOperation
 from holdfast.engines.quorum.nodes import QuorumNodes
-from holdfast.engines.quorum.rounds import QuorumRound
+from holdfast.engines.quorum.rounds import Operation, QuorumRound
 from holdfast.engines.quorum.signals import QuorumSubscription
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable, Unsupported
-from holdfast.model import NEVER_S, Turnstile
+from holdfast.model import NEVER_S, ClaimStatus, State, Turnstile
 
 from ..clocks import Clock
-from ..network import Route
 from ..scheduler import Dead, Process, Scheduler, Task, Wake, suspended
 from ..steps import HostSteps
+from .quorum_grants import FailedAttempts
 from .quorum_rounds import kind_of
-from .quorum_server import QuorumServer, Subscriber
+from .quorum_server import NodeWire, Subscriber
 
 T = TypeVar("T")
 
 RESUBSCRIBE_S = 0.05
 """The pause between a client's attempts to subscribe to a node."""
-
-
-class NodeWire(NamedTuple):
-    """A node, and the routes between it and one host."""
-
-    server: QuorumServer
-    requests: Route
-    replies: Route
 
 
 class SimulatedTasks:
@@ -147,6 +139,9 @@ class _Socket:
             self.received_at = self._tasks.now()
             reply.set_result(result)
 
+    def is_idle(self) -> bool:
+        return not self._owed
+
     def lost(self, noticed_in_s: float) -> None:
         self._tasks.later(noticed_in_s, partial(self.fail, Unavailable("the server closed it")))
 
@@ -222,8 +217,9 @@ class QuorumLink(AsyncQuorumCalls):
         wires: Sequence[NodeWire],
         inbox: str,
         steps: HostSteps,
+        attempts: FailedAttempts,
     ) -> None:
-        self._steps = steps
+        self._steps, self._attempts = steps, attempts
         nodes = QuorumNodes(engine.targets, tasks.now, random.random)
         super().__init__(nodes, _Connections(tasks, nodes, wires), tasks)
         self.inbox = inbox
@@ -231,6 +227,22 @@ class QuorumLink(AsyncQuorumCalls):
         self._subscription = QuorumSubscription(len(wires), inbox, self._on_subscribed)
         self._listeners: list[_Wakeup] = []
         self._is_subscribing = False
+
+    async def _call(self, request: Request[T], until: float) -> T:
+        scheduler, claim_id = self._simulated.scheduler, request.body.claim_id
+        began = scheduler.now
+
+        def start(nodes: QuorumNodes) -> Operation[Any]:
+            self._attempts.begins(claim_id)  # only now, since it may have waited for another operation of its claim
+            return cast("Operation[Any]", request.body.start(nodes))
+
+        outcome = await super()._call(Request(request.op, QuorumOperation(start, claim_id), request.parse), until)
+        status = outcome.get(claim_id) if isinstance(outcome, dict) else outcome  # a waiter's renewal is an attempt too
+        if claim_id and isinstance(status, ClaimStatus) and status.state in (State.WAITING, State.BUSY):
+            for node, wire in enumerate(self._wires):
+                if connection := self._connections.get(node):
+                    self._attempts.failed(claim_id, began, node, wire, cast(_Socket, connection.connection).is_idle)
+        return outcome
 
     async def _exchange(self, round: QuorumRound, until: float) -> list[Any]:
         return await self._steps.take(kind_of(round), super()._exchange, round, until)

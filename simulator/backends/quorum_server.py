@@ -9,6 +9,7 @@ from holdfast._transport.redis.nodes.group import ServerIdentity
 
 from ..clocks import Clock
 from ..environment import Environment
+from ..network import Route
 from ..scheduler import Process
 from .real_redis import Database
 
@@ -73,3 +74,11 @@ class QuorumServer:
             if subscriber := self.subscribers.get(channel):
                 subscriber.publish(text)
         return reply
+
+
+class NodeWire(NamedTuple):
+    """A node, and the routes between it and one host."""
+
+    server: QuorumServer
+    requests: Route
+    replies: Route

@@ -17,8 +17,8 @@ from holdfast.model import CHANGED, Signal, Turnstile
 
 from ..clocks import Clock
 from ..environment import Environment
+from ..faults import Fault
 from ..network import Route
-from ..plan import Fault
 from ..scheduler import Process, Task, Wake, suspended
 from .base import Backend, Heal, broken
 

@@ -34,8 +34,8 @@ from holdfast.model import Snapshot
 from ..clocks import Clock
 from ..constants import Choices
 from ..environment import Environment
-from ..faults import SIGNAL
-from ..plan import Fault, Plan
+from ..faults import SIGNAL, Fault
+from ..plan import Plan
 from ..scheduler import Process, Task, Wake, suspended
 from .base import Backend, Heal, nothing
 from .sqlite_checks import EndedClaims

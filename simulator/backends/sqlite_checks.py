@@ -14,7 +14,8 @@ from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.lab.checkers import Verdict
 from holdfast.model import Claim, ClaimStatus, Snapshot, State, Turnstile
 
-from ..plan import Fault, Plan
+from ..faults import Fault
+from ..plan import Plan
 from .sqlite_machine import SLOWEST, Machine
 
 T = TypeVar("T")

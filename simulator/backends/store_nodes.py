@@ -18,8 +18,8 @@ from holdfast.store.maintenance.diagnosis import counts, to_compare
 
 from ..clocks import Clock
 from ..environment import Environment
+from ..faults import Fault
 from ..network import Route
-from ..plan import Fault
 from ..scheduler import Process
 from .base import Backend, nothing
 from .store_client import MapCell, StoreClient

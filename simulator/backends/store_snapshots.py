@@ -13,7 +13,7 @@ from holdfast.store.maintenance.access import StoreAccess
 from holdfast.store.maintenance.node_states import distrust
 
 from ..clocks import Clock
-from ..plan import Fault
+from ..faults import Fault
 from .store_nodes import StoreNodes
 from .store_server import StoreServer
 

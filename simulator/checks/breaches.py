@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING
 
-from ..plan import Fault
+from ..faults import Fault
 
 if TYPE_CHECKING:
     from ..backends.base import Backend

@@ -12,8 +12,9 @@ from holdfast.lab.history import Event
 from holdfast.model import UNBOUNDED
 
 from ..checks import fault_free
+from ..faults import Fault
 from ..host import Host
-from ..plan import Fault, Plan
+from ..plan import Plan
 from .application import Application, Attempt, SimulatedClient, expect
 
 TTL_S = 6.0

@@ -57,12 +57,15 @@ async def _lead(host: Host, election: Election, leadership: Leadership) -> None:
 
 
 async def _observe(host: Host, election: Election) -> None:
+    began = host.environment.scheduler.now
     with Call(host, "observe", KEY) as call:
         if (leader := await election.leader()) is not None:
             call.result = {"token": leader.token, "number": int(leader.payload), "state": leader.state}
             is_whole = leader.state in (leader.payload.decode().lstrip("0"), "resigned")
             expect(host, is_whole, "a leader's payload and state are of one update", leader=repr(leader))
-        waiting = [candidate.id for candidate in await election.candidates()]
+        candidates = await election.candidates()
+        # A claim that expired before its client learned of the admission enters anew, with the same id.
+        waiting = [one.id for one in candidates if one.waited_s > 1.01 * (host.environment.scheduler.now - began)]
         if host.plan.tame and leader is not None:
             expect(host, leader.id not in waiting, "a leader does not become a candidate again")
 

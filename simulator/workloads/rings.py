@@ -16,8 +16,9 @@ from holdfast.lab.history import Event
 from holdfast.model import UNBOUNDED
 
 from ..checks import fault_free
+from ..faults import SERVER, Fault
 from ..host import Exposed, Host, Interrupted
-from ..plan import SERVER, Fault, Plan
+from ..plan import Plan
 from .application import SimulatedClient, check_promises, expect
 from .base import Workload, do_work, release_lease
 from .groups import WATCHERS, Membership, group

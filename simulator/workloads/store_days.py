@@ -19,8 +19,9 @@ from holdfast.store.data.record import GRACE_MS
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 
 from ..constants import Drawn
+from ..faults import SERVER, Fault
 from ..host import Host
-from ..plan import SERVER, Fault, Plan
+from ..plan import Plan
 from .stores import WITHIN_S, Store, change_nodes, client_of, compare_and_set, new_value, read, under_token, write
 
 KEYS = "klmnpqrs"

@@ -11,7 +11,8 @@ from holdfast.engines.postgres import turn_locks as turns
 from holdfast.lab.servers.server import NotInstalled
 from simulator import reach_sql
 from simulator.backends.postgres import Postgres
-from simulator.plan import SERVER, Fault, Plan
+from simulator.faults import SERVER, Fault
+from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
 

@@ -18,7 +18,8 @@ from holdfast.engines.quorum import cell_reads, cells, protocol, scripts
 from holdfast.engines.quorum.cell_copies import CellCopy, Copies
 from holdfast.engines.quorum.rounds import Operation
 from holdfast.model import CellSnapshot, ClaimStatus
-from simulator.plan import Fault, Plan
+from simulator.faults import Fault
+from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
 

@@ -14,7 +14,8 @@ from holdfast.engines.sqlite import file
 from holdfast.engines.sqlite.claims import ClaimsTransaction
 from holdfast.engines.sqlite.listener import SignalListener
 from holdfast.engines.sqlite.turnstile import TurnstileTransaction
-from simulator.plan import Fault, Plan
+from simulator.faults import Fault
+from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
 

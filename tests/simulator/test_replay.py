@@ -14,7 +14,8 @@ import pytest
 from holdfast.lab.servers.server import NotInstalled
 from simulator import constants
 from simulator.__main__ import main
-from simulator.plan import Fault, Plan
+from simulator.faults import Fault
+from simulator.plan import Plan
 from simulator.protocols import KINDS, PROTOCOLS, plan_of
 from simulator.simulation import Outcome, run
 

@@ -1,0 +1,59 @@
+"""Checks that an attempt which has failed leaves no grant on a minority of the nodes.
+
+Such a grant harms no holder, and a look does not show it. But it blocks its node for a whole TTL, so that the lock is
+unavailable as soon as one more node fails.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from holdfast._transport.redis.protocol import pack
+from holdfast.lab.checkers import Verdict
+
+from ..environment import Environment
+from .quorum_server import NodeWire
+
+# A record that a renewal has relied on (field 12) is meant to outlast an undo.
+_GRANTS = b"""
+local ids = {}
+for _, key in ipairs(redis.call('KEYS', 'holdfast:quorum:*:h')) do
+  local held = cmsgpack.unpack(redis.call('GET', key))
+  if not held[12] then ids[#ids + 1] = held[1] end
+end
+return ids
+"""
+
+
+class FailedAttempts:
+    """The checks of one run."""
+
+    def __init__(self, environment: Environment) -> None:
+        self.verdict = Verdict("grants")
+        self._environment = environment
+        self._begun: Counter[str] = Counter()
+
+    def begins(self, claim_id: str) -> None:
+        """Note that a request of a claim begins. From then on, a grant may be that request's."""
+        self._begun[claim_id] += 1
+
+    def failed(self, claim_id: str, began: float, node: int, wire: NodeWire, is_idle: Callable[[], bool]) -> None:
+        """Look at a node as soon as the client's connection to it ``is_idle``, since nobody need wait for an undo."""
+        environment, begun = self._environment, self._begun[claim_id]
+
+        def check(_: None = None) -> None:
+            # After a disturbance, the undo may be lost or held up.
+            if environment.disturbed_until >= began or self._begun[claim_id] > begun or not self.verdict.ok:
+                return
+            if not is_idle():
+                environment.scheduler.at(environment.scheduler.now + environment.plan.base_s, None, check)
+                return
+            self.verdict.checked += 1
+            granted = wire.server.database.execute(pack("EVAL", _GRANTS, "0"), 1)[0][0]
+            if claim_id.encode() in granted:
+                environment.note("granted", claim=claim_id, of=f"s{node}", since=began)
+                text = f"node {node} keeps the lock for {claim_id}, whose attempt has failed"
+                self.verdict.add("not undone", text, environment.events[-1])
+
+        check()

@@ -1,0 +1,63 @@
+"""Checks that no client relies on a claim for longer than its engine keeps it.
+
+A deadline that is too late gives two holders only if the holder also stalls, works on, and has a waiter behind it. This
+check needs none of that: it compares the two ends directly, just after the client has set its own.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from holdfast.lab.checkers import Verdict
+from holdfast.model import NEVER_S
+
+from .breaches import Assumption, name_of
+
+if TYPE_CHECKING:
+    from ..environment import Environment
+    from ..host import Host
+
+SAMPLES = 3
+"""How many quick replies of each kind are followed by a comparison. Every slow one is."""
+
+SLOW_SHARE = 0.02
+"""A reply is slow after this share of the shortest TTL. The margin for drift would hide a smaller mistake."""
+
+RELIES_ON = (Assumption.HOST_CLOCK, Assumption.ENGINE_CLOCK, Assumption.ONE_PRIMARY, Assumption.DISKS_KEPT)
+
+
+class Deadlines:
+    """The comparisons of one run."""
+
+    def __init__(self, environment: Environment) -> None:
+        self.verdict = Verdict("deadlines")
+        self._environment = environment
+        self._seen: Counter[str] = Counter()
+
+    def answered(self, host: int, kind: str, took_s: float) -> None:
+        """Compare a host's deadlines once it has used an "enter" or a "renew" reply, or has begun to "hold"."""
+        environment = self._environment
+        if kind not in ("enter", "renew", "hold") or host >= len(environment.hosts):
+            return
+        self._seen[kind] += 1
+        if self._seen[kind] <= SAMPLES or took_s > SLOW_SHARE * environment.plan.least_ttl_s:
+            environment.scheduler.at(environment.scheduler.now, None, self._compare, environment.hosts[host])
+
+    def _compare(self, host: Host) -> None:
+        environment, claim_states = self._environment, host.session.claim_states
+        if host.process is None or not claim_states or not self.verdict.ok:
+            return
+        now, rate = environment.scheduler.now, min(clock.rate for clock in environment.server_clocks)
+        for queue in host.backend.queues():
+            for theirs in queue.claims:
+                mine = claim_states.get(theirs.id)
+                if mine is None or mine.deadline == NEVER_S or mine.token != theirs.token:
+                    continue
+                self.verdict.checked += 1
+                address, relies_s = mine.turnstile.address, host.clock.true(mine.deadline) - now
+                kept_s = max(0.0, theirs.remaining_s / rate)
+                if relies_s > kept_s and not environment.breaches.covering(RELIES_ON, name_of(address), now):
+                    host.note("relies", key=address, claim=theirs.id, for_s=relies_s, kept_s=kept_s)
+                    text = f"{host.name} relies on {address} for {relies_s:.4f} s more, but the engine keeps it for"
+                    self.verdict.add("too late", f"{text} {kept_s:.4f} s", environment.events[-1])
