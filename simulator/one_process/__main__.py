@@ -1,0 +1,65 @@
+"""The command line: ``python -m simulator.one_process --seeds 1-1000``."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+
+from . import known
+from .drawing import HOSTS, WORDS, draw
+from .finder import Finder
+from .story import explain, tell
+
+
+def _seeds(text: str) -> range:
+    first, _, last = text.partition("-")
+    if not (seeds := range(int(first), int(last or first) + 1)):
+        raise argparse.ArgumentTypeError(f"{text} has no seeds: name the lower one first")
+    return seeds
+
+
+def _parser() -> argparse.ArgumentParser:
+    vocabulary = {**HOSTS, **WORDS}
+    parser = argparse.ArgumentParser(
+        prog="python -m simulator.one_process",
+        description="Run random programs with threads, tasks and signals on holdfast, and check its promises.",
+        epilog="words:\n" + "\n".join(f"  {word:19}{meaning}" for word, meaning in vocabulary.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("--seeds", type=_seeds, default="1-100", help="one seed, or a range such as 1-1000")
+    add("--words", nargs="+", default=[], choices=vocabulary, metavar="WORD", help="words that every program has")
+    add("--known", action="store_true", help="also draw the programs that can show a known fault")
+    add("--keep-going", action="store_true", help="print one line for each failure, and do not stop or shrink")
+    add("--whole", action="store_true", help="print each program with all its events, and do not shrink")
+    return parser
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    started, runs, failures = time.monotonic(), 0, 0
+    avoids = [] if options.known else known.avoided()
+    try:
+        draw(0, needs=options.words)
+    except ValueError as error:
+        parser.error(str(error))
+    with Finder() as finder:
+        for seed in options.seeds:
+            plan = draw(seed, needs=options.words, avoids=avoids)
+            outcome = finder.run(plan)
+            runs, failures = runs + 1, failures + (outcome.broken is not None)
+            if options.whole:
+                print(tell(plan, outcome, most_events=sys.maxsize))
+            elif outcome.broken is not None and options.keep_going:
+                print(f"seed {seed}: {outcome.broken}: {outcome.why} [{' '.join(sorted(plan.words))}]", flush=True)
+            elif outcome.broken is not None:
+                print(explain(finder, plan, outcome, options.words, with_known=options.known))
+                break
+    print(f"{runs} runs in {time.monotonic() - started:.1f} s, {failures} failed")
+    return int(failures > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
