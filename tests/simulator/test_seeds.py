@@ -1,0 +1,37 @@
+"""The seeds that CI runs for each push. They are tests, so that `make mutants` can tell which of them reach a line."""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+
+from holdfast.lab.servers.server import NotInstalled
+from simulator.protocols import KINDS, PROTOCOLS, plan_of
+from simulator.simulation import run
+from simulator.story import story
+
+MODELS = ("memory", "store")
+"""The engines that are quick enough for 50 seeds of each workload. The others get 5."""
+
+BATCH = 5
+
+BATCHES = [
+    pytest.param(protocol, first, id=f"{KINDS[protocol].workload.protocol}@{engine}-{first}")
+    for protocol in PROTOCOLS
+    for engine in [KINDS[protocol].backend.name]
+    for first in range(1, 51 if engine in MODELS else 6, BATCH)
+]
+
+
+@pytest.mark.parametrize(("protocol", "first"), BATCHES)
+def test_no_seed_breaks_a_guarantee(protocol: str, first: int) -> None:
+    try:
+        KINDS[protocol].backend.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    for seed in range(first, first + BATCH):
+        outcome = run(plan_of(protocol, seed))
+        if not outcome.ok:
+            pytest.fail(story(outcome), pytrace=False)
+    gc.collect()  # a run leaves its cycles behind, and may not collect them while the next one runs
