@@ -17,7 +17,7 @@ MODELS = ("memory", "store")
 BATCH = 5
 
 BATCHES = [
-    pytest.param(protocol, first, id=f"{KINDS[protocol].workload.protocol}@{engine}-{first}")
+    pytest.param(protocol, first, id=f"{engine}-{KINDS[protocol].workload.protocol}-{first}")
     for protocol in PROTOCOLS
     for engine in [KINDS[protocol].backend.name]
     for first in range(1, 51 if engine in MODELS else 6, BATCH)
