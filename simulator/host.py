@@ -13,7 +13,7 @@ from holdfast.core.claim_state import ClaimState
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.sticky import StickyLeases
 from holdfast.core.session import Session
-from holdfast.model import NEVER_S, Turnstile
+from holdfast.model import NEVER_S, ClaimStatus, Turnstile
 
 from .backends.base import Backend
 from .clocks import Clock
@@ -72,6 +72,10 @@ class _Session(Session):
         self.turnstiles[turnstile.address] = turnstile
         self.on_claim(turnstile.address)
         return super().new_claim_state(turnstile, *args, **options)
+
+    async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
+        self.on_claim(claim_state.turnstile.address)  # a waiter whose claim has expired enters anew with the same state
+        return await super().enter(claim_state, nowait, give_up_at)
 
     def detach(self, claim_state: ClaimState) -> None:
         self.let_go.add(claim_state.claim.id)
