@@ -5,11 +5,11 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from collections import Counter
 
-from . import known
 from .drawing import HOSTS, WORDS, draw
 from .finder import Finder
-from .story import explain, tell
+from .story import explain, tell, verdict
 
 
 def _seeds(text: str) -> range:
@@ -30,7 +30,7 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--seeds", type=_seeds, default="1-100", help="one seed, or a range such as 1-1000")
     add("--words", nargs="+", default=[], choices=vocabulary, metavar="WORD", help="words that every program has")
-    add("--known", action="store_true", help="also draw the programs that can show a known fault")
+    add("--known", action="store_true", help="treat known faults as failures, and do not just count them")
     add("--keep-going", action="store_true", help="print one line for each failure, and do not stop or shrink")
     add("--whole", action="store_true", help="print each program with all its events, and do not shrink")
     return parser
@@ -40,23 +40,27 @@ def main(arguments: list[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
     started, runs, failures = time.monotonic(), 0, 0
-    avoids = [] if options.known else known.avoided()
+    known = Counter[str]()
     try:
         draw(0, needs=options.words)
     except ValueError as error:
         parser.error(str(error))
     with Finder() as finder:
         for seed in options.seeds:
-            plan = draw(seed, needs=options.words, avoids=avoids)
+            plan = draw(seed, needs=options.words)
             outcome = finder.run(plan)
-            runs, failures = runs + 1, failures + (outcome.broken is not None)
+            has_failed = outcome.broken is not None and (options.known or not outcome.known)
+            runs, failures = runs + 1, failures + has_failed
+            known.update(filter(None, [outcome.known]))
             if options.whole:
                 print(tell(plan, outcome, most_events=sys.maxsize))
-            elif outcome.broken is not None and options.keep_going:
-                print(f"seed {seed}: {outcome.broken}: {outcome.why} [{' '.join(sorted(plan.words))}]", flush=True)
-            elif outcome.broken is not None:
-                print(explain(finder, plan, outcome, options.words, with_known=options.known))
+            elif has_failed and options.keep_going:
+                print(verdict(plan, outcome), flush=True)
+            elif has_failed:
+                print(explain(finder, plan, outcome, options.words))
                 break
+    for name, count in known.most_common():
+        print(f"{count} runs ended at the known fault {name}")
     print(f"{runs} runs in {time.monotonic() - started:.1f} s, {failures} failed")
     return int(failures > 0)
 

@@ -16,7 +16,7 @@ import holdfast
 
 from .event_loop import Task
 from .interruptions import INTERRUPTIONS, Interrupter
-from .ledger import SURE_S, Hold, Ledger
+from .ledger import SURE_S, Call, Hold, Ledger
 from .plan import SHORT_S, TIMEOUT_S, TTL_S, Check, LockUse, Plan, Step
 from .scheduler import LIBRARY, Scheduler
 
@@ -52,9 +52,8 @@ def describe(error: BaseException) -> str:
 class Stage:
     """What the actors of a run share."""
 
-    def __init__(self, plan: Plan, scheduler: Scheduler, clients: list[Any]) -> None:
-        self.plan, self.scheduler, self.clients = plan, scheduler, clients
-        self.ledger = Ledger(scheduler, watches="on-lost" in plan.words)
+    def __init__(self, plan: Plan, scheduler: Scheduler, ledger: Ledger, clients: list[Any]) -> None:
+        self.plan, self.scheduler, self.ledger, self.clients = plan, scheduler, ledger, clients
         self.locks = [new_lock(clients[use.client], use) for use in plan.locks]
         self.running: dict[str, Task | threading.Thread] = {}
 
@@ -94,6 +93,7 @@ class Actor:
         self._scheduler, self._ledger, self._plan = stage.scheduler, stage.ledger, stage.plan
         self._interrupter = Interrupter(stage.scheduler, name, self._handle)
         self._in_handler = False
+        self._calls: list[Call] = []
 
     async def run(self, steps: tuple[Step, ...]) -> None:
         await self._steps(steps, is_outermost=True)
@@ -106,6 +106,7 @@ class Actor:
 
     async def _steps(self, steps: tuple[Step, ...], *, is_outermost: bool = False) -> None:
         for step in steps:
+            begun = len(self._calls)
             try:
                 await getattr(self, f"_{step.verb}")(step)
             except holdfast.HoldfastError as error:
@@ -119,9 +120,19 @@ class Actor:
             except Exception as error:
                 self._ledger.fail(Check.ERRORS, f"{self._name} gets {describe(error)}")
             self._ledger.check()
+            while len(self._calls) > begun:
+                self._calls.pop().is_over = True
 
-    async def _call(self, step: Step, function: Callable[..., Any], *args: Any) -> Any:
-        self._interrupter.arm(step)
+    def _let_go(self, hold: Hold, how: str, what: str) -> Call:
+        self._calls.append(self._ledger.let_go(hold, how, self._name, what))
+        return self._calls[-1]
+
+    def _ask(self, step: Step) -> Call:
+        self._calls.append(self._ledger.ask(self._name, step.how, self._plan.locks[step.target]))
+        return self._calls[-1]
+
+    async def _call(self, step: Step, function: Callable[..., Any], *args: Any, call: Call | None = None) -> Any:
+        self._interrupter.arm(step, call.came if call else [])
         try:
             return await result_of(function(*args))
         finally:
@@ -158,17 +169,17 @@ class Actor:
             try:
                 await self._steps(step.bodies[0])
             finally:
-                self._ledger.let_go(holds[0], f"leaves the block of v{step.lease}", self._name)
-                self._interrupter.arm(step, at_exit=True)
+                call = self._let_go(holds[0], "exit", f"leaves the block of v{step.lease}")
+                self._interrupter.arm(step, call.came, at_exit=True)
 
         def in_plain_function() -> None:
             with lock as lease:
                 drive(inside(lease))
 
         if step.how == "with lease":
-            lock = await self._call(step, lock.acquire)
+            lock = await self._call(step, lock.acquire, call=self._ask(step))
         else:
-            self._interrupter.arm(step)
+            self._interrupter.arm(step, self._ask(step).came)
         try:
             with self._expecting_no_loss(lambda: holds[0] if holds else None):
                 if step.how == "decorator":
@@ -195,9 +206,9 @@ class Actor:
         if step.how == "stack":
             stack = contextlib.AsyncExitStack() if self._plan.is_async else contextlib.ExitStack()
             enter = stack.enter_async_context if isinstance(stack, contextlib.AsyncExitStack) else stack.enter_context
-            lease = await self._call(step, enter, lock)
+            lease = await self._call(step, enter, lock, call=self._ask(step))
         else:
-            lease = await self._call(step, getattr(lock, step.how))
+            lease = await self._call(step, getattr(lock, step.how), call=self._ask(step))
         if lease is not None:
             self._hold(step, lease, asked_at, lock=lock, stack=stack)
 
@@ -228,10 +239,10 @@ class Actor:
             release, hold.is_being_released_by_lock = hold.lock.release, True
         else:
             return
-        self._ledger.let_go(hold, f"calls {step.how}() for v{step.lease}", self._name)
+        call = self._let_go(hold, step.how, f"calls {step.how}() for v{step.lease}")
         try:
             with self._expecting_no_loss(lambda: hold):
-                await self._call(step, release)
+                await self._call(step, release, call=call)
         finally:
             hold.is_being_released_by_lock = False
 
@@ -245,9 +256,9 @@ class Actor:
         hold = await self._find(step.lease)
         if hold is None or hold.releases or hold.use.has("sticky") or hold.use.has("reentrant"):
             return
-        self._ledger.let_go(hold, f"detaches v{step.lease}", self._name)
+        call = self._let_go(hold, "detach", f"detaches v{step.lease}")
         asked_at = self._scheduler.now
-        text = await self._call(step, hold.lease.detach)
+        text = await self._call(step, hold.lease.detach, call=call)
         # A release or close that began during the call may have come first.
         if hold.releases == 1 and hold.client not in self._ledger.closed:
             hold.text, hold.promised_until = text, min(hold.ends_at, asked_at + SURE_S)
@@ -262,9 +273,10 @@ class Actor:
             lease = await self._call(step, self._stage.clients[step.target].attach, sent.text)
         except holdfast.LeaseLost:
             if self._scheduler.now < promised_until and sent.attaches == 1 and step.target not in self._ledger.closed:
-                self._ledger.fail(Check.DETACHED, f"the first attach of {sent} raises LeaseLost")
+                self._ledger.fail(Check.DETACHED, f"the first attach of {sent} raises LeaseLost", sent)
             raise
         hold = Hold(step.lease, self._name, sent.use, step.target, "attach", lease, asked_at, ends_at=sent.ends_at)
+        hold.sent = sent
         self._ledger.enter(hold)
         self._ledger.watch(hold)
 
@@ -280,7 +292,7 @@ class Actor:
     async def _close(self, step: Step) -> None:
         for hold in self._ledger.holds:
             if (hold.who, hold.client, hold.releases) == (self._name, step.target, 0):
-                self._ledger.let_go(hold, f"gives up v{hold.variable}", self._name)
+                self._let_go(hold, "close", f"gives up v{hold.variable}")
         self._scheduler.note(self._name, f"closes hf{step.target}")
         self._ledger.closed.add(step.target)
         client = self._stage.clients[step.target]

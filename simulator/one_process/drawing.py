@@ -55,8 +55,8 @@ _ONLY_WITH = {
 }
 
 
-def draw(seed: int, *, needs: Collection[str] = (), avoids: Iterable[frozenset[str]] = ()) -> Plan:
-    """Return the plan of ``seed``. It has all words of ``needs``, and lacks one word of each set in ``avoids``.
+def draw(seed: int, *, needs: Collection[str] = ()) -> Plan:
+    """Return the plan of ``seed``. It has all words of ``needs``.
 
     Raises `ValueError` if the words of ``needs`` exclude each other.
     """
@@ -65,15 +65,9 @@ def draw(seed: int, *, needs: Collection[str] = (), avoids: Iterable[frozenset[s
     hosts = [host for host in hosts if HOSTS.keys() & needs <= {host}]
     if not hosts:
         raise ValueError(f"no program can have all of these words: {' '.join(needs)}")
-    avoids = list(avoids)
-    hosts = [host for host in hosts if not any(host in one and one <= {host, *needs} for one in avoids)] or hosts
     host = random.choices(hosts, [{"threads": 6, "tasks": 3}.get(one, 1) for one in hosts])[0]
     words = {word for word in WORDS if random.random() < (0.45 if word in _ONLY_WITH else 0.3)}
     words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS)} | {host, *needs}
-    for together in avoids:
-        if together <= words and (spare := sorted(together - {host, *needs})):
-            # The choice has its own generator, so that a mended fault changes only the plans that it touched.
-            words.remove(Random(f"{seed} {spare}").choice(spare))
     return _Author(random, frozenset(words)).plan(seed)
 
 

@@ -61,16 +61,17 @@ class Interrupter:
     def __init__(self, scheduler: Scheduler, who: str, handle: Callable[[tuple[Step, ...]], object]) -> None:
         self.last: Disturbance | None = None
         """The disturbance that came last."""
+        self._came: list[str] = []
         self._scheduler, self._who, self._handle = scheduler, who, handle
         self._armed: Disturbance | None = None
         self._passed = 0
         self._is_handling = False
 
-    def arm(self, step: Step, *, at_exit: bool = False) -> None:
-        """Begin to count places, if ``step`` has a disturbance for the call that follows."""
+    def arm(self, step: Step, came: list[str], *, at_exit: bool = False) -> None:
+        """Begin to count places, if ``step`` has a disturbance for the call that follows. ``came`` records it."""
         if step.disturbance is None or step.disturbance.at_exit != at_exit:
             return
-        self._armed, self._passed = step.disturbance, 0
+        self._armed, self._passed, self._came = step.disturbance, 0, came
         if step.disturbance.kind == "cancel":
             cast(Task, asyncio.current_task()).on_await = self._on_await(cast(Task, asyncio.current_task()))
         else:
@@ -88,7 +89,11 @@ class Interrupter:
         if self._armed is None or self._is_handling or self._scheduler.current.is_quiet:
             return None
         self._passed += 1
-        return self._armed if self._passed - 1 in self._armed.places else None
+        if self._passed - 1 not in self._armed.places:
+            return None
+        self.last = self._armed
+        self._came.append(self._armed.kind)
+        return self._armed
 
     def _watch(self) -> None:
         # Python removes a profile function that has raised, and a second exception needs it again.
@@ -106,15 +111,13 @@ class Interrupter:
 
     def _on_await(self, task: Task) -> Callable[[], None]:
         def cancel_if_due() -> None:
-            if due := self._due():
-                self.last = due
+            if self._due():
                 self._scheduler.note(self._who, f"is CANCELLED at {place_of(task.frame())}")
                 task.cancel()
 
         return cancel_if_due
 
     def _disturb(self, due: Disturbance, frame: FrameType) -> None:
-        self.last = due
         self._scheduler.note(self._who, f"gets a {due.kind.upper()} at {place_of(frame)}")
         if due.kind == "ctrl-c":
             raise KeyboardInterrupt

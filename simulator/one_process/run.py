@@ -9,15 +9,17 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, NoReturn
 
 import holdfast
 from holdfast import aio
 
 from ..backends.real_redis import Database
-from . import interruptions, primitives
+from . import interruptions, known, primitives
 from .actors import Actor, Stage, describe, drive, new_lock, result_of
 from .event_loop import EventLoop
+from .ledger import Ledger
 from .plan import CELLS, TTL_S, Check, LockUse, Outcome, Plan
 from .scheduler import Scheduler
 from .wire import Network, Socket
@@ -30,7 +32,8 @@ def run(plan: Plan, database: Database, url: str, finish: Callable[[Outcome], No
     """Execute the program, check what it leaves behind, and call ``finish``."""
     if plan.prepare is not None:
         plan.prepare()
-    scheduler = Scheduler(plan, finish)
+    scheduler = Scheduler(plan, lambda outcome: finish(replace(outcome, known=known.name_of(outcome, plan, ledger))))
+    ledger = Ledger(scheduler, watches="on-lost" in plan.words)
     network = Socket.network = Network(scheduler, database, plan.latencies_s)
     socket.socket = Socket  # type: ignore[misc, assignment]
     primitives.activate(scheduler, plan.seed)
@@ -46,7 +49,7 @@ def run(plan: Plan, database: Database, url: str, finish: Callable[[Outcome], No
     if any(step.verb == "read" for step in plan.steps()):
         _fill_cells(outsider)
     connect: Any = aio.connect if plan.is_async else holdfast.connect
-    stage = Stage(plan, scheduler, [connect(url, owner=f"hf{number}") for number in range(2)])
+    stage = Stage(plan, scheduler, ledger, [connect(url, owner=f"hf{number}") for number in range(2)])
     scheduler.may_switch = True
     scheduler.trace()
     if plan.has_tasks:
@@ -115,7 +118,9 @@ async def _check_rest(stage: Stage, network: Network, outsider: Any) -> None:
             await result_of((await result_of(lock.acquire(FREE_WITHIN_S))).release())
         except holdfast.HoldfastError as error:
             who = "another client" if client is outsider else f"hf{use.client}"
-            ledger.fail(Check.ENDS, f"nobody holds {use.name!r} any more, but {who} gets {type(error).__name__}")
+            why = f"nobody holds {use.name!r} any more, but {who} gets {type(error).__name__}"
+            ledger.stuck = use.name
+            ledger.fail(Check.ENDS, why, *ledger.still_held(use.name))
     await stage.sleep(TTL_S)
     before = network.requests
     await stage.sleep(TTL_S)

@@ -11,21 +11,25 @@ from .shrink import shrink
 LAST_EVENTS = 30
 
 
-def explain(
-    finder: Finder, plan: Plan, outcome: Outcome, needs: Sequence[str] = (), *, with_known: bool = False
-) -> str:
+def explain(finder: Finder, plan: Plan, outcome: Outcome, needs: Sequence[str] = ()) -> str:
     """Shrink a failure, and return its story with the command that replays it."""
-    options = [f"--seeds {plan.seed}", *(["--words", *needs] if needs else []), *["--known"] * with_known]
+    options = [f"--seeds {plan.seed}", *(["--words", *needs] if needs else []), *["--known"] * bool(outcome.known)]
     return f"{tell(*shrink(finder, plan, outcome))}\n\nreplay: python -m simulator.one_process {' '.join(options)}"
+
+
+def verdict(plan: Plan, outcome: Outcome) -> str:
+    if outcome.broken is None:
+        return f"seed {plan.seed}: all checks hold"
+    known = f" (the known fault {outcome.known})" * bool(outcome.known)
+    return f'seed {plan.seed} breaks "{outcome.broken}": {outcome.why}{known}'
 
 
 def tell(plan: Plan, outcome: Outcome, *, most_events: int = LAST_EVENTS) -> str:
     """Return the verdict, the program and the last events."""
-    verdict = "all checks hold" if outcome.broken is None else f'breaks "{outcome.broken}": {outcome.why}'
     events = [f"  {one.at_s:8.3f} s  {one.who} {one.what}" for one in outcome.events]
     if len(events) > most_events:
         events[:-most_events] = [f"  ({len(events) - most_events} earlier events)"]
-    return "\n".join([f"seed {plan.seed}: {verdict}", "", *(f"  {line}" for line in program(plan)), "", *events])
+    return "\n".join([verdict(plan, outcome), "", *(f"  {line}" for line in program(plan)), "", *events])
 
 
 def program(plan: Plan) -> Iterator[str]:
