@@ -1,0 +1,146 @@
+"""The tool behind `make mutants`: its rules, its probes, and a whole run on a small checkout."""
+
+import ast
+import shutil
+import sys
+import types
+from pathlib import Path
+
+import pytest
+
+from tools.mutants import lua_rules, probes, python_rules, sql_rules, targets
+from tools.mutants.__main__ import main
+from tools.mutants.mutant import named
+from tools.mutants.results import equivalent
+
+ROOT = Path(__file__).parents[2]
+
+PYTHON = b"""from __future__ import annotations
+
+async def enter(session, claim, token):
+    sent_at = session.now()
+    reply = await session.call(claim)
+    log.debug("entered %s", token > 3)
+    if reply.ok and reply.token > token:
+        claim.deadline = sent_at + claim.ttl_s
+"""
+LUA = b'''SCRIPT = r"""
+if ends <= now and id == holder then call('DEL', key) end  -- a > b
+"""
+'''
+SQL = """CREATE FUNCTION put() AS $$
+BEGIN
+  -- If a ≥ b AND c > d, nothing happens;
+  SELECT * INTO c FROM cell WHERE name = p_name FOR UPDATE;
+  IF p_token > c.token AND c.op <> 'a > b' THEN UPDATE cell SET token = p_token; END IF;
+END $$;
+""".encode()
+
+
+def mutated(rules, source):
+    return [mutant.applied(source).decode() for mutant in named("file", source, rules.changes(source))]
+
+
+@pytest.mark.parametrize(
+    ("rules", "source", "line"),
+    [
+        (python_rules, PYTHON, "if reply.ok and reply.token <= token:"),
+        (python_rules, PYTHON, "if reply.ok and reply.token >= token:"),
+        (python_rules, PYTHON, "if True and reply.token > token:"),
+        (python_rules, PYTHON, "if reply.ok and token > token:"),
+        (python_rules, PYTHON, "        pass\n"),
+        (python_rules, PYTHON, "sent_at - claim.ttl_s"),
+        (python_rules, PYTHON, "reply = await session.call(claim); sent_at = session.now()"),
+        (lua_rules, LUA, "if ends < now and"),
+        (lua_rules, LUA, "if ends <= now and true then"),
+        (lua_rules, LUA, "if ends <= ends and"),
+        (lua_rules, LUA, "then do end end"),
+        (sql_rules, SQL, "WHERE name = p_name;"),
+        (sql_rules, SQL, "IF p_token >= c.token AND"),
+        (sql_rules, SQL, "IF true AND c.op"),
+        (sql_rules, SQL, "THEN NULL; END IF;"),
+    ],
+    ids=lambda value: value.strip() if isinstance(value, str) else "",
+)
+def test_the_rules_plant_each_kind_of_fault(rules, source, line):
+    assert any(line in text for text in mutated(rules, source))
+
+
+@pytest.mark.parametrize(
+    ("rules", "source", "kept"),
+    [
+        (python_rules, PYTHON, 'log.debug("entered %s", token > 3)'),
+        (lua_rules, LUA, "-- a > b"),
+        (sql_rules, SQL, "-- If a ≥ b AND c > d, nothing happens;"),
+    ],
+    ids=["python", "lua", "sql"],
+)
+def test_log_lines_and_comments_get_no_fault(rules, source, kept):
+    assert all(kept in text for text in mutated(rules, source))
+
+
+def test_a_mutant_keeps_its_id_when_lines_are_added_above_it():
+    def ids(source):
+        return [mutant.id for mutant in named("file", source, python_rules.changes(source))]
+
+    assert ids(PYTHON) == ids(b"# more\n" + PYTHON)
+    assert len(set(ids(PYTHON))) == len(ids(PYTHON))
+
+
+@pytest.mark.parametrize(("a", "b", "ok"), [(1, 2, True), (2, 2, True), (3, 2, True), (2, 2, False)])
+def test_probes_change_no_result_and_mark_each_mutant_that_would(a, b, ok, monkeypatch):
+    source = b"from __future__ import annotations\ndef f(a, b, ok):\n    return max(a, b) if ok and (a) < b else a\n"
+    mutants = list(named("file", source, python_rules.changes(source)))
+    numbers = {probe: number for number, probe in enumerate({mutant.change.probe for mutant in mutants})}
+    module = types.ModuleType("holdfast._probes")
+    monkeypatch.delenv(probes.MARKS, raising=False)
+    exec(probes._MODULE, vars(module))
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+
+    def result(code):
+        exec(code, names := {})
+        return names["f"](a, b, ok)
+
+    assert result(probes.probed(source, numbers)) == result(source)
+    unmarked = [mutant for mutant in mutants if numbers[mutant.change.probe] not in module.marks]
+    assert unmarked
+    assert all(result(mutant.applied(source)) == result(source) for mutant in unmarked)
+
+
+def test_each_part_has_mutants_and_each_equivalent_one_still_exists():
+    mutants, parts = list(targets.mutants(ROOT)), targets.files(ROOT)
+    assert {parts[mutant.path] for mutant in mutants} == set(targets.PARTS)
+    assert set(equivalent(ROOT)) <= {mutant.id for mutant in mutants}, "remove those whose lines have changed"
+    assert len(probes.Probes(ROOT, mutants).index) > len(parts)
+    for mutant in (one for one in mutants[::50] if one.change.probe):
+        ast.parse(mutant.applied((ROOT / mutant.path).read_bytes()))  # a mutant that cannot load would die too easily
+
+
+def test_a_run_tells_killed_from_surviving_and_continues_with_new_tests(tmp_path, capsys):
+    def write(path, text):
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(text)
+
+    def run(*arguments):
+        return main(["--jobs", "1", *arguments], tmp_path), capsys.readouterr().out
+
+    shutil.copytree(ROOT / "tools/mutants", tmp_path / "tools/mutants", ignore=shutil.ignore_patterns("*.toml"))
+    write("tools/__init__.py", "")
+    write("src/holdfast/__init__.py", "")
+    write("pyproject.toml", '[tool.pytest.ini_options]\naddopts = ["-p", "no:holdfast"]')  # this package has no plugin
+    write("src/holdfast/core/rule.py", "from __future__ import annotations\ndef fits(a, b):\n    return a <= b\n")
+    source = (tmp_path / "src/holdfast/core/rule.py").read_text()
+    write("tests/core/test_less.py", "from holdfast.core.rule import fits\ndef test_less():\n    assert fits(1, 2)\n")
+
+    code, out = run()
+    assert code == 1
+    assert "<= -> >\n    killed by tests/core/test_less.py::test_less" in out
+    assert "<= -> < (0 tried of 0 tests that reach it)" in out
+    assert "| all | 1 | 1 | 0 | 50 % |" in out
+
+    write("tests/core/test_same.py", "from holdfast.core.rule import fits\ndef test_same():\n    assert fits(2, 2)\n")
+    code, out = run("--again")
+    assert code == 0
+    assert "test_less" not in out
+    assert "| all | 2 | 0 | 0 | 100 % |" in out
+    assert (tmp_path / "src/holdfast/core/rule.py").read_text() == source

@@ -1,0 +1,126 @@
+"""Puts probes into a copy of the package, so that a test marks each mutant that would have behaved differently in it.
+
+A probe sets one byte of a file that is mapped into memory, so the processes that a test starts mark it as well, even
+if they are killed. Probes add no lines.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from .mutant import Mutant, Probe
+from .python_rules import Function, Source
+from .targets import PACKAGE
+
+MARKS = "HOLDFAST_MARKS"
+"""The environment variable with the path of the file."""
+
+_MODULE = f"""
+import mmap, operator, os
+
+if {MARKS!r} in os.environ:
+    with open(os.environ[{MARKS!r}], "r+b") as file:
+        marks = mmap.mmap(file.fileno(), 0)
+else:
+    marks = {{}}
+COMPARE = {{"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}}
+
+def evaluated(number, value):
+    marks[number] = 1
+    return value
+
+def true(number, value):
+    if value: marks[number] = 1
+    return value
+
+def false(number, value):
+    if not value: marks[number] = 1
+    return value
+
+def equal(number, left, how, right):
+    if left == right: marks[number] = 1
+    return COMPARE[how](left, right)
+"""
+
+CALLERS = {
+    "engines/redis/lock_scripts.py": ("engines/redis/locks.py", ""),
+    "engines/redis/scripts.py": ("engines/redis/engine.py", "_enter_call|_look_call"),
+    "engines/redis/cell_scripts.py": ("engines/redis/engine.py", "open|put|read"),
+    "engines/quorum/scripts.py": ("engines/quorum/protocol.py", ""),
+    "engines/quorum/cell_scripts.py": ("engines/quorum/cell_copies.py", ""),
+    "engines/postgres/cell.sql": ("engines/postgres/engine.py", "open|put|read"),
+    "engines/postgres/": ("engines/postgres/engine.py", "enter|look|page|list"),
+    "store/node/": ("store/node/packing.py", ""),
+}
+"""A script counts as reached by the tests that run its caller: a module, and a pattern for the names of functions."""
+
+
+class Probes:
+    """The probes of all mutants of a checkout, each with its number."""
+
+    def __init__(self, root: Path, mutants: Sequence[Mutant]) -> None:
+        self._of_file: dict[str, dict[Probe, int]] = defaultdict(dict)
+        self.count = 0
+        self.index: dict[str, list[int]] = defaultdict(list)
+        """The probes of each mutant by its id, and of each file by its path."""
+        for mutant in mutants:
+            if mutant.change.probe:
+                self.index[mutant.id] = [self._number(mutant.path, mutant.change.probe)]
+        for path, probes in self._of_file.items():
+            self.index[path] = list(probes.values())
+        for script in sorted({mutant.path for mutant in mutants if not mutant.change.probe}):
+            module, names = next(one for start, one in CALLERS.items() if script.startswith(f"{PACKAGE}/{start}"))
+            path = f"{PACKAGE}/{module}"
+            self.index[script] = [self._number(path, probe) for probe in _returns(root / path, names)]
+            assert self.index[script], f"{path} has no function that matches {names!r}; correct CALLERS"
+
+    def _number(self, path: str, probe: Probe) -> int:
+        if probe not in self._of_file[path]:
+            self._of_file[path][probe] = self.count
+            self.count += 1
+        return self._of_file[path][probe]
+
+    def install(self, copy: Path) -> None:
+        """Rewrite the package in a copy of the checkout."""
+        (copy / PACKAGE / "_probes.py").write_text(_MODULE)
+        for path, probes in self._of_file.items():
+            (copy / path).write_bytes(probed((copy / path).read_bytes(), probes))
+
+
+def _returns(path: Path, names: str) -> Iterator[Probe]:
+    source = Source(path.read_bytes())
+    for function in ast.walk(source.tree):
+        if isinstance(function, Function) and re.match(names, function.name):
+            for node in ast.walk(function):
+                if isinstance(node, ast.Return):
+                    yield Probe(*source.span(node), "statement runs")
+
+
+def probed(data: bytes, probes: dict[Probe, int]) -> bytes:
+    """Return a Python file with these probes."""
+    edits = sorted(edit for probe, number in probes.items() for edit in _edits(data, probe, number))
+    for at, _, text in reversed(edits):
+        data = data[:at] + text.encode() + data[at:]
+    future = b"from __future__ import annotations"
+    assert future in data
+    data = data.replace(future, future + b"; import holdfast._probes as _probes", 1)
+    Source(data)  # so that a probe in a wrong place is reported here, and not by every test
+    return data
+
+
+def _edits(data: bytes, probe: Probe, number: int) -> Iterator[tuple[int, tuple[int, ...], str]]:
+    """Yield where to insert which text. The second item orders insertions at one place, so that brackets nest."""
+    start, end, when, operator = probe
+    if when == "statement runs":
+        yield start, (2, -len(data)), f"_probes.marks[{number}] = 1; "
+        return
+    # "equal" turns a comparison into three arguments, so it is the innermost of the probes around it.
+    yield start, (2, -end, when == "equal"), f"_probes.{when}({number}, ("
+    yield end, (0, -start, when != "equal"), "))"
+    if when == "equal":
+        yield operator, (1,), "), '"
+        yield re.compile(rb"[<>]=?").match(data, operator).end(), (1,), "', ("
