@@ -387,7 +387,7 @@ def test_a_cancellation_at_any_moment_leaves_nothing_of_a_redis_lock_that_never_
                 task.cancel()
                 await asyncio.wait({task})
                 assert not await old().locked(), f"cancelled after {steps} steps"
-            assert steps > 20
+            assert steps > 4  # a step for each request at least; how many more depends on the server's speed
             async with asyncio.timeout(40), both:
                 pass
 
