@@ -1,4 +1,5 @@
-# This file works with GNU make 3.81, the version that comes with macOS. Every target installs what it needs.
+# This file works with GNU make 3.81, the version that comes with macOS. Every target installs the Python packages that it
+# needs. Only `make servers` installs anything outside the checkout.
 
 VENV        ?= .venv
 PYTHON      ?=
@@ -10,6 +11,7 @@ SEEDS       ?= 1-200
 SIM_ARGS    ?=
 STORM_ARGS  ?=
 SOAK_ARGS   ?=
+MUTANTS_ARGS ?=
 
 BIN  = $(VENV)/bin
 CODE = src simulator examples bench tools tests
@@ -24,15 +26,16 @@ EXTRAS_check = all,test,dev
 EXTRAS_bench = all,bench
 EXTRAS_docs  = all,docs
 
+IN_CI    = $(filter-out 0 false,$(CI))
 # In CI, a skipped test is an error. Elsewhere, pytest only reports which tests were skipped and why.
-NO_SKIPS = $(if $(filter-out 0 false,$(CI)),-p tools.no_skips)
+NO_SKIPS = $(if $(IN_CI),-p tools.no_skips)
 # Five workers suit two cores, because most tests spend their time waiting.
 PYTEST   = $(BIN)/python -m pytest -n 5 --processor-time=0 $(NO_SKIPS)
 
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-ci long test-all test-newest test-lowest test-servers sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm soak pictures evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm soak pictures evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## show this list
@@ -45,27 +48,27 @@ venv: $(VENV)/.ready-check ## create a virtual environment with all development 
 demo: $(VENV)/.ready-demo ## run a batch job on real files, killing one worker and pausing one (ENGINE=redis://…)
 	@$(BIN)/holdfast demo $(if $(ENGINE),--engine '$(ENGINE)')
 
-test: $(VENV)/.ready-test ## the tests to run before each commit, in ten minutes on two cores (PYTEST_ARGS=tests/core)
-	@sh tools/servers.sh --if-possible
-	@$(PYTEST) -m "not (slow or ci)" --hypothesis-profile quick $(PYTEST_ARGS)
+test: $(VENV)/.ready-test ## the tests to run before each commit, in under four minutes on two cores (PYTEST_ARGS=tests/core)
+	@$(PYTEST) -m "not slow" --groups only $(if $(IN_CI),,--hypothesis-profile quick) $(PYTEST_ARGS)
 
-test-ci: $(VENV)/.ready-test ## these, and the tests marked ci: what CI runs for each push
-	@sh tools/servers.sh --if-possible
-	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
+test-rest: $(VENV)/.ready-test ## what CI runs after `make test`: the other engines, commands, pages and seeds
+	@$(PYTEST) -m "not slow" --groups skip $(PYTEST_ARGS)
 
-long: $(VENV)/.ready-test ## all tests that `make test` leaves out
-	@sh tools/servers.sh --if-possible
-	@$(PYTEST) -m "slow or ci" $(PYTEST_ARGS)
+test-ci: test test-rest ## both
+
+long: $(VENV)/.ready-test ## all tests that `make test` leaves out: test-rest, and those marked slow
+	@$(PYTEST) --groups skip $(PYTEST_ARGS)
+
+mutants: $(VENV)/.ready-test ## plant 200 faults by rule, and count those that CI notices (MUTANTS_ARGS='--seed 7 --part Lua')
+	@$(BIN)/python -m tools.mutants $(MUTANTS_ARGS)
 
 test-all: test-newest test-lowest test-servers ## run the next three targets; takes about two hours
 
 test-newest: $(VENV)/.newest-test ## all tests with the newest dependencies, and 200 seeds of each workload on each engine
-	@sh tools/servers.sh --if-possible
 	@HOLDFAST_EXAMPLES=100 $(PYTEST) --junitxml=build/results/newest-libraries.xml $(PYTEST_ARGS)
 	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
 
 test-lowest: $(VENV)-lowest/.lowest-test ## all tests with the oldest dependencies that pyproject.toml allows
-	@sh tools/servers.sh --if-possible
 	@$(subst $(BIN),$(VENV)-lowest/bin,$(PYTEST)) --junitxml=build/results/lowest-libraries.xml $(PYTEST_ARGS)
 
 test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in build/servers; run tests/contract on them
@@ -115,8 +118,10 @@ bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and Has
 	@$(BIN)/python -m bench.store $(BENCH_ARGS)
 
 sim: $(VENV)/.ready-test ## simulate each workload on each engine (SEEDS=1-200 SIM_ARGS='--engine redis', or --reach)
-	@sh tools/servers.sh --if-possible
 	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
+
+one-process: $(VENV)/.ready-test ## look for faults among the threads, tasks and signals of one client (SEEDS=1-1000)
+	@$(BIN)/python -m simulator.one_process --seeds '$(SEEDS)' --keep-going
 
 storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network cuts and restarts (MINUTES=10 ENGINE=redis STORM_ARGS=…)
 	@$(BIN)/holdfast storm --for '$(MINUTES)m' $(if $(ENGINE),--engine '$(ENGINE)') $(STORM_ARGS)

@@ -1,8 +1,6 @@
 #!/bin/sh
 # Install the servers and the browser that the tests need. The tests start these themselves, so no system service is
 # started, now or at boot.
-# With --if-possible, a failed installation only prints advice and is not an error. Tests that need the missing server
-# are then skipped.
 set -eu
 
 policy=/usr/sbin/policy-rc.d
@@ -48,12 +46,8 @@ missing() {
     done
 }
 
-# Report that the installation failed, and exit. With --if-possible, the exit status is 0.
 cannot() {
-    if [ "${mode:-}" = --if-possible ]; then
-        say "not installed: $wanted- the tests that need these are skipped. $1"
-        exit 0
-    fi
+    say "not installed: $(missing)"
     say "$1"
     exit 1
 }
@@ -128,10 +122,9 @@ install_package() {
     esac
 }
 
-mode=${1:-}
 wanted=$(missing)
 if [ -z "$wanted" ]; then
-    [ "$mode" = --if-possible ] || say "all servers are installed"
+    say "all servers are installed"
     exit 0
 fi
 if has apt-get; then

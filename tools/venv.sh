@@ -35,11 +35,6 @@ find_python() {
     done
 }
 
-apt_install() {
-    apt-get update -qq >/dev/null || true # on failure, try the existing package lists
-    DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "$1" >/dev/null
-}
-
 create() {
     find_python
     if [ -z "$python" ] && [ -n "${PYTHON:-}" ]; then
@@ -48,10 +43,7 @@ create() {
     if [ -n "$python" ] && ! whole "$python" && ! has uv; then
         package=$("$python" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])')
         has apt-get || fail "$python has no venv module, and there is no uv. Install either, then run this again."
-        [ "$(id -u)" = 0 ] || fail "$python has no venv module. Run: sudo apt-get install $package   (or install uv)"
-        say "installing $package"
-        apt_install "$package" || fail "$package could not be installed (see above)."
-        whole "$python" || fail "$python still has no venv module, though $package is installed: name another PYTHON=…"
+        fail "$python has no venv module. Run: sudo apt-get install $package   (or install uv)"
     fi
     if [ -n "$python" ] && whole "$python"; then
         say "making $venv with $("$python" -V) ($(command -v "$python"))"

@@ -31,6 +31,6 @@ jobs:
         run: |
           apt-get update -qq
           apt-get install -qq -y --no-install-recommends maven
-      - run: make ${{ matrix.target }}
+      - run: make servers ${{ matrix.target }}
         env:
           CI: "true"

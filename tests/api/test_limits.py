@@ -103,7 +103,7 @@ print(json.dumps(said))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a limit on memory")
-@pytest.mark.parametrize("calls", [CALLS, pytest.param(LONG_CALLS, marks=pytest.mark.ci)], ids=["short", "long"])
+@pytest.mark.parametrize("calls", [CALLS, LONG_CALLS], ids=["short", "long"])
 def test_what_exceeds_a_limit_is_refused_within_little_memory(calls: dict[str, str], tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT, tmp_path, str(MEMORY)],

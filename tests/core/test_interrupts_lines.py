@@ -207,7 +207,6 @@ def interrupt_sticky_release(at: int, *, is_due: bool, is_lost: bool) -> bool:
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited:RuntimeWarning")
-@pytest.mark.ci
 @pytest.mark.parametrize("is_lost", [False, True])
 @pytest.mark.parametrize("is_due", [False, True])
 def test_an_interrupted_sticky_release_leaves_the_lock_to_the_next_thread(is_due: bool, is_lost: bool) -> None:

@@ -31,11 +31,7 @@ OTHER_NAMES = {"bash": "sh", "console": "sh", "py": "python", "python3": "python
 
 
 @pytest.mark.timeout(3 * PATIENCE_S)
-@pytest.mark.parametrize(
-    "page",
-    [pytest.param(page, marks=[pytest.mark.ci] if "zh" in page.relative_to(ROOT).parts else []) for page in PAGES],
-    ids=lambda page: str(page.relative_to(ROOT)),
-)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_the_code_of_a_page_runs(page: Path, tmp_path: Path) -> None:
     found = blocks(page)
     files = {block.file: block.text for block in found if block.file}

@@ -43,7 +43,6 @@ def held_by(look: Observer, name: str, token: int, waiting: int) -> None:
     eventually(lambda: (look.holders(name), look.waiters(name)) == ([token], waiting))
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("name", ["used", "never used"])
 def test_where_the_first_release_is_in_use_its_processes_take_their_turns(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer], monkeypatch: pytest.MonkeyPatch, name: str
@@ -102,7 +101,6 @@ def test_a_process_of_the_first_release_that_comes_unannounced_is_refused_in_wor
     late.do("release")
 
 
-@pytest.mark.ci
 def test_a_queue_of_the_first_release_is_served_after_its_time(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer]
 ) -> None:

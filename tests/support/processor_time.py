@@ -1,4 +1,4 @@
-"""A pytest plugin that prints the processor time of each folder of tests, so that growth is seen.
+"""A pytest plugin that prints the processor time of each group or folder of tests, so that growth is seen.
 
 A test is charged with its own process and with the processes that ended and were waited for while it ran. Orphans are
 not counted. ``--junitxml`` has each test's figure as the property ``processor_s``.
@@ -13,6 +13,8 @@ from collections.abc import Generator
 from pathlib import PurePosixPath
 
 import pytest
+
+from tests.support import groups
 
 STARTING = "(imports and collection)"
 SHARED = "(servers that tests share)"
@@ -69,11 +71,22 @@ class Meter:
         self._spent.update(getattr(report, "spent", {}))
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+        terminalreporter.section(f"{self._spent.total():.0f} s of processor time")
+        if groups.chosen(config) == "only":
+            for group, spent_s in groups.shares(self._spent):
+                is_over = spent_s > group.share_s
+                advice = ": OUTGREW ITS SHARE; make it cheaper, or sample it in tests/support/groups.py" * is_over
+                terminalreporter.line(f"{spent_s:7.1f} s of {group.share_s:2} s  {group.name}{advice}", yellow=is_over)
+        else:
+            for name, spent_s in self._by_folder().most_common():
+                terminalreporter.line(f"{spent_s:7.1f} s  {name}")
+        tests = Counter({name: spent_s for name, spent_s in self._spent.items() if "::" in name})
+        for name, spent_s in tests.most_common(config.getoption("processor_time")):
+            terminalreporter.line(f"{spent_s:7.1f} s  {name}")
+
+    def _by_folder(self) -> Counter[str]:
         folders: Counter[str] = Counter()
         for name, spent_s in self._spent.items():
             path, is_test, _ = name.partition("::")
             folders[str(PurePosixPath(path).parent) if is_test else name] += spent_s
-        terminalreporter.section(f"{self._spent.total():.0f} s of processor time")
-        tests = Counter({name: spent_s for name, spent_s in self._spent.items() if "::" in name})
-        for name, spent_s in (*folders.most_common(), *tests.most_common(config.getoption("processor_time"))):
-            terminalreporter.line(f"{spent_s:7.1f} s  {name}")
+        return folders

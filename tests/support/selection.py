@@ -1,4 +1,4 @@
-"""Which tests `make test` runs, and which worker runs them. CONTRIBUTING.md explains the marks."""
+"""Which tests CI runs for each push, and which worker runs them. CONTRIBUTING.md explains the marks."""
 
 from __future__ import annotations
 
@@ -15,15 +15,20 @@ COSTLY = ("zookeeper", "etcd", "postgres", "pgbouncer", "quorum", "sentinel", "c
 """Servers that take long to start, or are several processes."""
 
 
+def costly_server(test: str) -> str | None:
+    """Return the costly server that the id of a test names, if any."""
+    return next((server for server in COSTLY + DOCUMENT_STORES if server in test), None)
+
+
 class ByServer(LoadFileScheduling):
     """Gives all tests of a costly server to one worker, which starts it once, and the others file by file."""
 
     def _split_scope(self, nodeid: str) -> str:
-        return next((server for server in COSTLY + DOCUMENT_STORES if server in nodeid), super()._split_scope(nodeid))
+        return costly_server(nodeid) or super()._split_scope(nodeid)
 
 
 def leave_out_repetitions(items: Iterable[pytest.Item]) -> None:
-    """Mark as slow what `make test` need not run, since it runs the same test on another API or engine."""
+    """Mark as slow what CI need not run for each push, since it runs the same test on another API or engine."""
     repetitions: dict[tuple[str, ...], list[pytest.Item]] = defaultdict(list)
     for item in items:
         if item.get_closest_marker("slow") or not (parts := _parameters(item)):

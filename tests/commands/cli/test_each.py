@@ -122,7 +122,6 @@ def logging_all() -> tuple[str, ...]:
 # -- on any engine
 
 
-@pytest.mark.ci
 def test_several_processes_run_odd_items_once_each(jobs: Jobs) -> None:
     lines = [*ODD, *numbered(60)]
     runs = [jobs.start("--batch", "5", "--json", *HASHING, lines=lines) for _ in range(3)]
@@ -135,7 +134,6 @@ def test_several_processes_run_odd_items_once_each(jobs: Jobs) -> None:
     assert all(one["out"] == hashlib.md5(item).hexdigest() for item, one in zip(items, records, strict=True))
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_members_killed_at_random_counts_lose_and_double_nothing(jobs: Jobs, seed: int) -> None:
@@ -192,7 +190,6 @@ def test_thousands_of_partitions_are_run_through(jobs: Jobs) -> None:
     assert sorted((jobs.folder / "log").read_bytes().splitlines()) == sorted(numbered(1000))
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 def test_a_member_that_was_stopped_past_its_lease_is_refused_and_goes_on(jobs: Jobs) -> None:
     gate = jobs.folder / "gate"
@@ -210,7 +207,6 @@ def test_a_member_that_was_stopped_past_its_lease_is_refused_and_goes_on(jobs: J
     assert len(jobs.results()) == 1
 
 
-@pytest.mark.ci
 def test_a_finished_job_run_again_is_quick_and_says_so(jobs: Jobs) -> None:
     assert jobs.run(*logging(), lines=numbered(20))[0] == 0
     code, _, err = jobs.run(*logging(), lines=numbered(20))
@@ -226,7 +222,6 @@ def test_again_runs_it_afresh(jobs: Jobs) -> None:
     assert Counter((jobs.folder / "log").read_text().split("\n")[:-1]) == Counter({f"item {n}": 2 for n in range(5)})
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 @pytest.mark.parametrize(("how", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_signal_ends_it_in_order_and_hands_over_at_once(jobs: Jobs, how: signal.Signals, code: int) -> None:
@@ -245,7 +240,6 @@ def test_a_signal_ends_it_in_order_and_hands_over_at_once(jobs: Jobs, how: signa
 # -- what people get wrong
 
 
-@pytest.mark.ci
 def test_a_failing_command_stops_the_job_and_later_runs_try_again(jobs: Jobs) -> None:
     bad = logging('test "$1" != "item 7"')
     code, _, err = jobs.run("--retry", "1", "--workers", "1", *bad, lines=numbered(20))
@@ -322,7 +316,6 @@ def test_a_forgotten_name_of_the_job_runs_no_item_as_a_command(jobs: Jobs) -> No
     assert (jobs.folder / "ran").exists()
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 def test_other_partitions_are_refused(jobs: Jobs) -> None:
     assert jobs.run("--partitions", "8", *logging(), lines=[b"x"])[0] == 0
@@ -388,7 +381,6 @@ def test_words_of_gnu_parallel_stay_as_they_are_with_a_message(jobs: Jobs, word:
     assert (code, out, "is GNU parallel syntax" in err) == (0, f"a.wav {word}\n", is_told)
 
 
-@pytest.mark.ci
 def test_a_process_without_items_waits_and_work_begins_while_the_input_is_written(jobs: Jobs) -> None:
     start = [*PROGRAM, "each", "job", "--engine", jobs.url, "--workers", "1", *logging()]
     streams: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "cwd": jobs.folder}
@@ -421,7 +413,6 @@ def test_a_silent_input_can_be_interrupted(jobs: Jobs) -> None:
     process.stdin.close()
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 def test_a_job_can_be_looked_at_before_it_runs_and_deleted_after(jobs: Jobs) -> None:
     planned = jobs.run("--dry-run", *logging(), lines=[b"a b"])

@@ -211,7 +211,6 @@ def test_an_evicted_leader_ends_cmd_and_stands_by_again(fleet: Fleet) -> None:
     assert first.poll() is None
 
 
-@pytest.mark.ci
 def test_hold_off_delays_after_a_silent_leader_and_not_after_one_that_resigned(fleet: Fleet) -> None:
     first = fleet.lead("first")
     fleet.until_started(1)
@@ -414,7 +413,6 @@ def children_of(parent: int) -> list[str]:
 # -- handing over
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("where", ["fleet", "on_redis"])
 def test_who_is_asked_hands_over_to_the_machine_that_is_named_and_stays_out(
     request: pytest.FixtureRequest, where: str

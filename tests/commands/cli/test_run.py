@@ -64,7 +64,6 @@ print(json.dumps([dict(os.environ), [os.readlink(f"/proc/self/fd/{fd}") for fd i
 """
 
 
-@pytest.mark.ci
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lists the files that a process has open")
 def test_cmd_gets_what_the_page_says_and_nothing_else(on_sqlite: Commands) -> None:
     page = (ROOT / "docs" / "command.md").read_text("utf-8")
@@ -83,7 +82,6 @@ def test_cmd_gets_what_the_page_says_and_nothing_else(on_sqlite: Commands) -> No
         assert kinds == {"run": ["alive"], "lead": ["alive", "pipe"], "each": []}[verb]
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize("locale", [{}, {"LC_CTYPE": "C.UTF-8"}, {"LC_CTYPE": "none"}, {"LANG": "C"}], ids=str)
 def test_cmd_gets_the_locale_that_holdfast_was_started_with(on_sqlite: Commands, locale: dict[str, str]) -> None:
     """Under cron there is none, and Python sets one for itself."""
@@ -115,7 +113,6 @@ def test_a_failure_is_no_success_though_signals_of_children_are_ignored(on_sqlit
         assert done.code == 1
 
 
-@pytest.mark.ci
 def test_those_who_wait_are_served_one_at_a_time_in_the_order_they_came(on: Commands) -> None:
     first = on.holding("x")
     cmd = 'mkdir inside && echo "$0" >> order && sleep 0.05 && rmdir inside'
@@ -128,7 +125,6 @@ def test_those_who_wait_are_served_one_at_a_time_in_the_order_they_came(on: Comm
     assert (on.folder / "order").read_text().split() == ["0", "1", "2"]
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("timeout", ["0", "0.2"])
 def test_what_is_not_acquired_in_time_is_75_and_leaves_no_claim(on: Commands, timeout: str) -> None:
@@ -143,7 +139,6 @@ def test_what_is_not_acquired_in_time_is_75_and_leaves_no_claim(on: Commands, ti
     assert on.run("run", "x", "--timeout", "0", "--", "true").code == 0
 
 
-@pytest.mark.ci
 def test_who_waits_is_told_for_whom_and_a_quiet_one_prints_nothing(on_sqlite: Commands) -> None:
     holder = on_sqlite.holding("x", "--quiet")
     quiet = on_sqlite.run("run", "x", "-q", "-w", "100ms", "-E", "0", "--", "touch", "ran")
@@ -159,7 +154,6 @@ def test_who_waits_is_told_for_whom_and_a_quiet_one_prints_nothing(on_sqlite: Co
     assert not (on_sqlite.folder / "ran").exists()
 
 
-@pytest.mark.ci
 def test_shared_holders_run_together_and_never_beside_one_that_is_alone(on_sqlite: Commands) -> None:
     holder = on_sqlite.holding("x", "--shared")
     now = ("--timeout", "0", "--", "true")
@@ -182,7 +176,6 @@ def test_the_lock_ends_with_cmd_and_what_it_leaves_running_is_told(on_sqlite: Co
     assert (done.code, done.err.count("\n")) == (0, 1)
 
 
-@pytest.mark.ci
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux says who started whom")
 def test_a_run_within_a_run_of_the_same_lock_does_not_wait_for_itself(on_sqlite: Commands) -> None:
     within = (*PROGRAM, "run", "x", "--", "touch", "ran")
@@ -235,7 +228,6 @@ def test_a_cmd_that_dies_by_a_signal_is_128_and_its_number(on_sqlite: Commands) 
     assert on_sqlite.run("run", "x", "--", "sh", "-c", "kill -KILL $$").code == 128 + signal.SIGKILL
 
 
-@pytest.mark.ci
 @pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP], ids=lambda how: how.name)
 def test_a_signal_while_waiting_leaves_no_claim(on: Commands, how: signal.Signals) -> None:
@@ -336,7 +328,6 @@ def test_as_process_1_it_obeys_a_signal_that_comes_while_it_is_loaded(
 # -- the lease is lost
 
 
-@pytest.mark.ci
 def test_an_evicted_cmd_gets_sigterm_and_the_next_is_admitted(on: Commands) -> None:
     run = on.holding("x", "--ttl", "5", script="trap 'echo TERM > heard; exit 0' TERM")
     waiter = on.start("run", "x", "--", "echo", "mine")
@@ -349,7 +340,6 @@ def test_an_evicted_cmd_gets_sigterm_and_the_next_is_admitted(on: Commands) -> N
     assert (on.folder / "heard").read_text() == "TERM\n"
 
 
-@pytest.mark.ci
 def test_what_ignores_sigterm_is_killed_after_the_grace_time_with_all_that_it_started(on_sqlite: Commands) -> None:
     ignoring = "trap '' TERM; { while [ -e gate ]; do sleep 0.02; done; } & echo $! > started"
     run = on_sqlite.holding("x", "--ttl", "5", "--grace", "0.3", script=ignoring)

@@ -40,7 +40,6 @@ assert pieces
 
 
 @pytest.mark.live
-@pytest.mark.ci
 def test_large_replies_are_parsed_by_hiredis_where_it_is_installed(tmp_path: Path) -> None:
     path = os.pathsep.join(filter(None, (hiredis.folder(), os.environ.get("PYTHONPATH"))))
     with RedisServer(tmp_path) as server:

@@ -1,0 +1,78 @@
+"""The groups of tests that `make test` runs, and a pytest plugin that tells them from the rest."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.selection import costly_server
+
+
+class Group(NamedTuple):
+    """Tests that belong together, without those on costly servers."""
+
+    name: str
+    share_s: float
+    """The processor time that it may take. Two cores give 480 s in four minutes, and a busy machine gives less."""
+    paths: tuple[str, ...]
+    """Folders and files below `tests`."""
+    sample: str = ""
+    """A pattern for the parameters of the tests that are taken."""
+
+
+GROUPS = (
+    Group("protocols", 75, ("core", "runtime")),
+    Group("both APIs", 15, ("api", "testing")),
+    Group("contract", 35, ("contract",), r"\[(memory|redis|sqlite-blocking|store-blocking)\b"),
+    Group("Redis", 20, ("engines/redis", "engines/common")),
+    Group("placement", 40, ("placement", "routing")),
+    Group("store", 25, ("store/client", "store/data", "store/node", "store/protocol")),
+    Group("simulator", 20, ("simulator/test_seeds.py",), r"\[(memory|store)-(?!redis).*-1\]"),
+    Group("one process", 25, ("one_process",)),
+    Group("examples", 10, ("docs/test_examples.py", "docs/test_guarantees.py")),
+)
+OVERHEAD = Group("collection and servers", 55, ())
+
+
+def group_of(test: str) -> Group | None:
+    """Return the group of the test with this id, or None if it belongs to the rest."""
+    path = PurePosixPath(test.partition("::")[0])
+    groups = (one for one in GROUPS if any(path.is_relative_to(f"tests/{own}") for own in one.paths))
+    return None if costly_server(test) else next((one for one in groups if re.search(one.sample, test)), None)
+
+
+def shares(spent_s: Mapping[str, float]) -> list[tuple[Group, float]]:
+    """Add up processor times, which are given by the ids of tests and by other names for what is no test."""
+    totals = dict.fromkeys((*GROUPS, OVERHEAD), 0.0)
+    for name, seconds in spent_s.items():
+        totals[group_of(name) or OVERHEAD] += seconds
+    return list(totals.items())
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    text = "run only the groups of `make test`, or only the rest; a path that is named runs whole"
+    parser.addoption("--groups", choices=("only", "skip"), help=text)
+
+
+def chosen(config: pytest.Config) -> str | None:
+    """Return the value of ``--groups``, if it applies."""
+    return None if config.args_source is pytest.Config.ArgsSource.ARGS else config.getoption("groups")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import the rest. Each worker would spend seconds on it."""
+    own = [config.rootpath / "tests" / path for group in GROUPS for path in group.paths]
+    is_needed = any(collection_path.is_relative_to(path) or path.is_relative_to(collection_path) for path in own)
+    return True if chosen(config) == "only" and not is_needed else None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if choice := chosen(config):
+        grouped = {item for item in items if group_of(item.nodeid) and not item.get_closest_marker("slow")}
+        left_out = grouped if choice == "skip" else set(items) - grouped
+        config.hook.pytest_deselected(items=list(left_out))
+        items[:] = [item for item in items if item not in left_out]
