@@ -49,12 +49,14 @@ class Scheduler:
     Actions with equal times run in the order in which they were planned.
     """
 
-    __slots__ = ("_due", "_number", "now", "running", "stopped")
+    __slots__ = ("_due", "_number", "before_advance", "now", "running", "stopped")
 
     def __init__(self) -> None:
         self.now = 0.0
         self.running: Task | None = None
         self.stopped = False
+        self.before_advance: Callable[[], object] | None = None
+        """Called when all actions of an instant have run. Unlike a planned action, it does not prolong a run."""
         self._due: list[tuple[float, int, Process | None, Act, Any]] = []
         self._number = 0
 
@@ -90,6 +92,8 @@ class Scheduler:
         """
         due, pop, left = self._due, heappop, MOST_STEPS
         while due and not self.stopped:
+            if self.before_advance is not None and due[0][0] > self.now:
+                self.before_advance()
             when, number, process, act, arg = pop(due)
             if when > until:
                 heappush(due, (when, number, process, act, arg))  # the next call of ``run`` continues here

@@ -7,7 +7,7 @@ import gc
 import hashlib
 import logging
 import traceback
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 
 from holdfast.lab.checkers import Verdict, orphans
@@ -197,10 +197,15 @@ def quiet() -> Generator[None]:
             gc.enable()
 
 
-def run(plan: Plan, workload: Workload | None = None) -> Outcome:
-    """Carry out a plan, and return the results. ``workload`` replaces the one that the plan names."""
+def run(plan: Plan, workload: Workload | None = None, observe: Callable[[Simulation], None] | None = None) -> Outcome:
+    """Carry out a plan, and return the results.
+
+    ``workload`` replaces the one that the plan names. ``observe`` receives the simulation before it starts.
+    """
     kind = KINDS[plan.protocol]
     with quiet(), constants.applied(plan.constants):
         simulation = Simulation(plan, workload or kind.workload(kind.backend), kind.backend)
         with contextlib.closing(simulation.backend):
+            if observe is not None:
+                observe(simulation)
             return simulation.run()

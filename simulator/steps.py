@@ -31,6 +31,8 @@ class Steps:
         self.waiting: dict[Fault, int] = {}
         """How many more times each fault lets its step pass."""
         self.strike: Strike = lambda fault, host, task: None
+        self.on_request_end: Callable[[int, str, float], None] = lambda host, kind, began: None
+        """Learns that a host has stopped waiting for a request, with or without a reply."""
         self._scheduler = scheduler
 
     def arm(self, fault: Fault) -> None:
@@ -80,6 +82,7 @@ class HostSteps:
                 self._under_way[task] = outer
             else:
                 del self._under_way[task]
+                self._steps.on_request_end(self._host, kind, began)
 
     def of_call(self, call: Callable[[Any, float], Awaitable[T]]) -> Callable[[Any, float], Awaitable[T]]:
         """Return a link's ``call`` with steps."""
