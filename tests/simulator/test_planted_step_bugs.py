@@ -1,0 +1,89 @@
+"""Bugs that show only at one step of a protocol are found by the seeds that CI runs, several times over."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import textwrap
+from itertools import islice
+from typing import Any, NamedTuple
+
+import pytest
+
+from holdfast.core.renewal.renewer import Renewer
+from holdfast.core.session import Session
+from holdfast.engines.quorum import protocol
+from holdfast.lab.servers import NotInstalled
+from simulator.protocols import KINDS, PROTOCOLS, plan_of
+from simulator.simulation import run
+
+
+class Bug(NamedTuple):
+    """In the function ``name`` of ``owner``, the text ``right`` becomes ``wrong``."""
+
+    owner: Any
+    name: str
+    right: str
+    wrong: str
+    engine: str
+    checker: str
+
+    def plant(self, patch: pytest.MonkeyPatch) -> None:
+        function = getattr(self.owner, self.name)
+        source = textwrap.dedent(inspect.getsource(function))
+        assert source.count(self.right) == 1
+        planted: dict[str, Any] = {}
+        code = "from __future__ import annotations\n" + source.replace(self.right, self.wrong)
+        exec(code, vars(sys.modules[function.__module__]), planted)
+        patch.setattr(self.owner, self.name, planted[self.name])
+
+
+NOW = "self.runtime.now()"
+
+BUGS = {
+    "a lease counts from the reply to its enter": Bug(
+        Session, "enter", "_entered(claim_state, sent,", f"_entered(claim_state, {NOW},", "memory", "deadlines"
+    ),
+    "a lease counts from the reply to its batch of enters": Bug(
+        Session, "enter_many", "_entered(claim_state, sent,", f"_entered(claim_state, {NOW},", "memory", "deadlines"
+    ),
+    "a lease counts from the reply to its renewal": Bug(
+        Renewer, "_renew_all", "status, sent)", f"status, {NOW})", "memory", "deadlines"
+    ),
+    "a lease counts from the reply to a waiter's renewal": Bug(
+        Session, "_renew_now", "return sent, status", f"return {NOW}, status", "memory", "deadlines"
+    ),
+    "a minority's grant is not undone": Bug(protocol, "take", "if doubtful:", "if False:", "quorum", "grants"),
+}
+
+SEEDS = {"memory": 50, "quorum": 5}
+"""How many seeds of each workload CI runs."""
+
+FINDS = 2
+"""So many seeds must find a bug, since one could be luck."""
+
+
+def found(protocol: str, seed: int) -> set[str]:
+    return {verdict.name for verdict in run(plan_of(protocol, seed)).verdicts if not verdict.ok}
+
+
+SLOW = ("enter_many", "take")
+"""Few workloads enter in batches, and a quorum without its undo makes runs long."""
+
+
+@pytest.mark.parametrize(
+    "bug",
+    [pytest.param(bug, id=name, marks=pytest.mark.slow if bug.name in SLOW else ()) for name, bug in BUGS.items()],
+)
+def test_the_seeds_of_ci_find_a_planted_bug(bug: Bug) -> None:
+    protocols = [one for one in PROTOCOLS if KINDS[one].backend.name == bug.engine]
+    try:
+        KINDS[protocols[0]].backend.require()
+    except NotInstalled as error:
+        pytest.skip(str(error))
+    runs = ((one, seed) for seed in range(1, SEEDS[bug.engine] + 1) for one in protocols)
+    with pytest.MonkeyPatch.context() as patch:
+        bug.plant(patch)
+        failing = list(islice((one for one in runs if bug.checker in found(*one)), FINDS))
+    assert len(failing) == FINDS
+    assert not any(found(*one) for one in failing), "without the bug, the same seeds are fine"
