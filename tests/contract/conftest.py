@@ -94,6 +94,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         kinds["blocking"] = [*engines, "odd_mysql"]
         if "seats" in metafunc.fixturenames:
             pairs = [(engine, kind) for kind, suited in kinds.items() for engine in suited]
+            if (runs_on := getattr(metafunc.module, "runs_on", None)) is not None:
+                pairs = [pair for pair in pairs if runs_on(metafunc.function, *pair)]
             metafunc.parametrize(("new_engine", "seats"), pairs, indirect=True)
         else:
             metafunc.parametrize("new_engine", engines, indirect=True)

@@ -16,13 +16,16 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-pytest.register_assert_rewrite(*(f"{__name__}.{module}" for module in ("seats", "turnstiles", "signals", "cells")))
+_MODULES = ("seats", "turnstiles", "signals", "cells", "raced_queue", "cell_races", "turnstile_races")
+pytest.register_assert_rewrite(*(f"{__name__}.{module}" for module in _MODULES))
 
 from ...engines.document.engine import DocumentEngine  # noqa: E402
 from ...engines.document.store import DocumentStore  # noqa: E402
+from .cell_races import *  # noqa: E402, F403
 from .cells import *  # noqa: E402, F403
 from .seats import Loop, Seat  # noqa: E402
 from .signals import *  # noqa: E402, F403
+from .turnstile_races import *  # noqa: E402, F403
 from .turnstiles import *  # noqa: E402, F403
 
 
