@@ -9,5 +9,5 @@ Each run uses virtual time. Its settings and faults are generated from a random 
 * ``nemesis`` injects faults, and ``evictor`` evicts claims.
 * ``checks`` has the checks that need to see inside a run.
 * ``runner`` executes many runs, and ``reach`` measures which lines they ran.
-* ``shrink`` simplifies a failing run, and ``story`` describes it.
+* ``shrink`` simplifies a failing run, ``beliefs`` finds where a client first was wrong, and ``story`` explains it.
 """

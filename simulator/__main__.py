@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import signal
 import sys
@@ -14,11 +15,12 @@ from typing import NoReturn
 from holdfast.lab.servers.server import NotInstalled
 
 from . import reach
+from .plan import Plan
 from .protocols import ENGINES, KINDS, PROTOCOLS, WORKLOADS, plan_of
 from .runner import Tally, count_all, record
 from .shrink import shrink
 from .simulation import run
-from .story import command, story
+from .story import listing, story
 
 SHOW_EVERY_S = 10.0
 
@@ -34,7 +36,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     seeds: range = options.seeds
     protocols: Sequence[str] = _chosen(options)
     if len(seeds) == 1 and len(protocols) == 1 and not options.reach:
-        return _repeat(protocols[0], seeds[0])
+        plan = _changed(plan_of(protocols[0], seeds[0]), "{}" if options.changes is None else options.changes)
+        return _repeat(plan, shrinks=options.changes is None, lists=options.events)
+    if options.changes is not None:
+        _refuse("--changes needs one protocol and one seed, and no --reach")
     began = time.monotonic()
     progress = _Progress(len(seeds) * len(protocols))
     tallies = count_all(protocols, seeds, options.jobs, progress, options.reach)
@@ -51,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     failed = [tally for tally in tallies.values() if tally.failed]
     for tally in failed:
         print()
-        _repeat(tally.protocol, tally.failures[0][0])
+        _repeat(plan_of(tally.protocol, tally.failures[0][0]), shrinks=True, lists=options.events)
     if failed:
         return 1
     return 0 if sum(tally.seeds for tally in tallies.values()) == progress.total else INTERRUPTED
@@ -80,22 +85,29 @@ def _refuse(why: str) -> NoReturn:
     sys.exit(2)
 
 
-def _repeat(protocol: str, seed: int) -> int:
-    """Run one simulation with the random seed ``seed``, and print what happened. Return 1 if it failed, otherwise 0.
+def _repeat(plan: Plan, *, shrinks: bool, lists: bool) -> int:
+    """Run one plan, and print what happened. Return 1 if it failed, otherwise 0.
 
-    A failing run is simplified before it is printed: faults that are not needed to reproduce the failure are removed.
+    A failure is explained. All events are listed if there is none, or with ``lists``.
     """
-    plan = plan_of(protocol, seed)
     outcome = run(plan)
-    if outcome.ok:
-        print(story(outcome))
+    if shrinks and not outcome.ok:
+        wrong = {verdict.name for verdict in outcome.verdicts if not verdict.ok}
+        outcome = run(shrink(plan, lambda one: any(v.name in wrong and not v.ok for v in run(one).verdicts)))
+    if outcome.ok or lists:
+        print(listing(outcome))
         print(f"trace {outcome.trace()}")
-        return 0
-    wrong = {verdict.name for verdict in outcome.verdicts if not verdict.ok}
-    small = shrink(plan, lambda one: any(v.name in wrong and not v.ok for v in run(one).verdicts))
-    print(story(run(small)))
-    print(f"trace of the unreduced run {outcome.trace()}\nrepeat it with: {command(plan)}")
-    return 1
+    if not outcome.ok:
+        print(story(outcome))
+    return 0 if outcome.ok else 1
+
+
+def _changed(plan: Plan, changes: str) -> Plan:
+    """Return a plan with other values for the fields in a JSON object. Exit if ``changes`` is no such object."""
+    try:
+        return Plan.load(json.dumps(json.loads(plan.dump()) | json.loads(changes)))
+    except (TypeError, ValueError) as trouble:
+        _refuse(f"--changes takes a JSON object with fields of a plan, as a failure prints it: {trouble}")
 
 
 def _summary(tally: Tally) -> str:
@@ -153,6 +165,10 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument("--workload", action="append", choices=WORKLOADS, help="only this workload; may be repeated")
     parser.add_argument("--engine", action="append", choices=ENGINES, help="only this engine; may be repeated")
+    parser.add_argument(
+        "--changes", metavar="JSON", help="replace these fields of one seed's plan, and run it without shrinking"
+    )
+    parser.add_argument("--events", action="store_true", help="list all events of a failed run before its explanation")
     parser.add_argument("--reach", action="store_true", help="report the lines of the product that no seed ran")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="how many processes; one for each core")
     parser.add_argument(
