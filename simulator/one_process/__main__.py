@@ -7,7 +7,7 @@ import sys
 import time
 from collections import Counter
 
-from .drawing import HOSTS, WORDS, draw
+from .drawing import HOSTS, NOTHING_ELSE, WORDS, draw
 from .finder import Finder
 from .story import explain, tell, verdict
 
@@ -20,7 +20,7 @@ def _seeds(text: str) -> range:
 
 
 def _parser() -> argparse.ArgumentParser:
-    vocabulary = {**HOSTS, **WORDS}
+    vocabulary = {**HOSTS, **WORDS, NOTHING_ELSE: "no other words are drawn"}
     parser = argparse.ArgumentParser(
         prog="python -m simulator.one_process",
         description="Run random programs with threads, tasks and signals on holdfast, and check its promises.",

@@ -45,6 +45,9 @@ WORDS = {
 }
 """Each program has a few of these, besides ``with`` blocks and sleeps. Few words meet each other more often."""
 
+NOTHING_ELSE = "nothing-else"
+"""If a program needs this word, it has only the words that it needs, and a host."""
+
 _ONLY_WITH = {
     "ctrl-c": ("threads",),
     "time-limit": ("threads",),
@@ -67,8 +70,8 @@ def draw(seed: int, *, needs: Collection[str] = ()) -> Plan:
         raise ValueError(f"no program can have all of these words: {' '.join(needs)}")
     host = random.choices(hosts, [{"threads": 6, "tasks": 3}.get(one, 1) for one in hosts])[0]
     words = {word for word in WORDS if random.random() < (0.45 if word in _ONLY_WITH else 0.3)}
-    words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS)} | {host, *needs}
-    return _Author(random, frozenset(words)).plan(seed)
+    words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS) and NOTHING_ELSE not in needs}
+    return _Author(random, frozenset({*words, host, *needs})).plan(seed)
 
 
 class _Author:
@@ -138,7 +141,10 @@ class _Author:
         if verb == "block":
             forms = ["with"] + ["decorator"] * has("decorator") + ["with lease"] * has("lease-release", 0.5)
             step = self._taking("block", random.choice(forms), own)
-            return [replace(step, bodies=(self._steps(random.randint(0, 2), depth + 1, own, is_main=is_main),))]
+            body = self._steps(random.randint(0, 2), depth + 1, own, is_main=is_main)
+            if step.how != "decorator" and has("detach", 0.4):
+                body += tuple(self._using("detach", step, own))
+            return [replace(step, bodies=(body,))]
         if verb == "acquire":
             forms = ["acquire", "try_acquire"] * (has("lock-release") or has("lease-release"))
             step = self._taking("acquire", random.choice(forms + ["stack"] * 2 * has("exit-stack")), own)
@@ -158,7 +164,9 @@ class _Author:
 
     def _sleep(self) -> Step:
         durations_s = (0.001, 0.01, 0.2, 1.3 * SHORT_S, 1.2 * TTL_S)
-        return Step("sleep", amount=self._random.choices(durations_s, (3, 3, 2, 3, 0.6))[0])
+        # Only work that outlasts the TTL shows whether the renewer has survived a cancellation.
+        weights = (3, 3, 2, 3, 6 if "cancel-all" in self._words else 0.6)
+        return Step("sleep", amount=self._random.choices(durations_s, weights)[0])
 
     def _taking(self, verb: str, how: str, own: list[Step]) -> Step:
         step = Step(verb, how, self._random.randrange(len(self._locks)), next(self._variables))
@@ -192,11 +200,13 @@ class _Author:
             return step
         kind = random.choice(kinds)
         # Calls have from a few places to some hundred, and the short ones need their share.
-        most = 1 if step.verb == "sleep" else random.choice((3, 6, 16) if kind == "cancel" else (12, 25, 60, 150, 300))
+        at_exit = step.verb == "block" and random.random() < 0.5
+        is_detached = at_exit and any((one.verb, one.lease) == ("detach", step.lease) for one in step.bodies[0])
+        lengths = (3, 6, 16) if kind == "cancel" else (25,) if is_detached else (12, 25, 60, 150, 300)
+        most = 1 if step.verb == "sleep" else random.choice(lengths)
         places = [random.randrange(most)]
         if kind == "handler" or self._has("again", 0.7):
             places.append(places[0] + random.randint(1, 4 if kind == "cancel" else 30))
-        at_exit = step.verb == "block" and random.random() < 0.5
         handler = self._handler(own) if kind == "handler" else ()
         return replace(step, disturbance=Disturbance(kind, tuple(places), at_exit, random.random() < 0.5, handler))
 

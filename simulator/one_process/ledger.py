@@ -59,6 +59,8 @@ class Call:
     use: LockUse
     hold: Hold | None = None
     """The acquisition that the call lets go of."""
+    beside: tuple[Hold, ...] = ()
+    """The acquisitions on which the program still relied when the call began."""
     came: list[str] = field(default_factory=list)
     """The kinds of the disturbances that came during the call."""
     is_over: bool = False
@@ -144,7 +146,7 @@ class Ledger:
         self.check()
         self._scheduler.note(who, what)
         hold.releases += 1
-        self.calls.append(call := Call(who, how, hold.use, hold))
+        self.calls.append(call := Call(who, how, hold.use, hold, tuple(one for one in self.holds if not one.releases)))
         hold.calls.append(call)
         return call
 

@@ -96,12 +96,16 @@ async def _clean_up(stage: Stage) -> None:
     stage.ledger.check()
     stage.scheduler.may_switch = False
     stage.scheduler.note("the end", "releases the leases that no block has")
+    relied_on = [hold for hold in stage.ledger.holds if not hold.releases]
     for hold in stage.ledger.holds:
         hold.releases += 1
     for hold in reversed(stage.ledger.holds):
         if hold.how in ("acquire", "try_acquire", "stack", "attach"):
-            with contextlib.suppress(holdfast.HoldfastError):
+            try:
                 await result_of(hold.lease.release())
+            except holdfast.HoldfastError as error:
+                if isinstance(error, holdfast.LeaseLost) and hold in relied_on:
+                    stage.ledger.check_loss(hold, "was lost before its release")
     gc.collect()
 
 

@@ -30,13 +30,14 @@ LONGEST_S, MOST_LINES = 1000.0, 1_000_000
 _start, _join = threading.Thread.start, threading.Thread.join
 
 
-def place_of(frame: FrameType | None) -> str:
-    """Return the innermost line of holdfast that ``frame`` runs in."""
+def place_of(frame: FrameType | None, *, callers: int = 0) -> str:
+    """Return the innermost line of holdfast that ``frame`` runs in, and that many of the lines that called it."""
     while frame is not None and not frame.f_code.co_filename.startswith(LIBRARY):
         frame = frame.f_back
     if frame is None:
         return "the program"
-    return f"{frame.f_code.co_filename.removeprefix(LIBRARY)}:{frame.f_lineno} in {frame.f_code.co_name}"
+    place = f"{frame.f_code.co_filename.removeprefix(LIBRARY)}:{frame.f_lineno} in {frame.f_code.co_name}"
+    return f"{place}, from {place_of(frame.f_back, callers=callers - 1)}" if callers else place
 
 
 class Strand:
@@ -145,7 +146,7 @@ class Scheduler:
     def _hang(self, why: str) -> NoReturn:
         frames = sys._current_frames()
         strands = dict.fromkeys([*self._waiting, self.current])
-        places = [f"{one.name} is at {place_of(frames.get(one.thread.ident or 0))}" for one in strands]
+        places = [f"{one.name} is at {place_of(frames.get(one.thread.ident or 0), callers=1)}" for one in strands]
         self.end(Check.NO_HANG, f"{why}: {'; '.join(places)}")
 
     def start(self, thread: threading.Thread) -> None:
