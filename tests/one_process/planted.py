@@ -1,0 +1,62 @@
+"""Bugs for `Plan.prepare`. Each is planted in the process of one run, so nothing has to be undone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Any
+
+import holdfast
+from holdfast import aio
+from holdfast._transport import connection_pool
+from simulator.one_process.scheduler import LIBRARY
+
+
+def _replace(owner: Any, name: str, wrong: Any) -> None:
+    assert hasattr(owner, name), f"{owner} no longer has {name}: plant this bug elsewhere"
+    setattr(owner, name, wrong)
+
+
+def lock_admits_two() -> None:
+    _replace(holdfast.Client, "lock", lambda client, name, **options: client.semaphore(name, 2, **options))
+
+
+def release_frees_newest_lease() -> None:
+    leases: list[holdfast.Lease] = []
+    init, release = holdfast.Lease.__init__, holdfast.Lease.release
+
+    def remember(lease: holdfast.Lease, *args: Any) -> None:
+        init(lease, *args)
+        leases.append(lease)
+
+    _replace(holdfast.Lease, "__init__", remember)
+    _replace(holdfast.Lease, "release", lambda own: release(next((one for one in leases[::-1] if one.is_held), own)))
+
+
+def two_threads_take_one_connection() -> None:
+    class Idle(deque[Any]):
+        def pop(self) -> Any:
+            last = self[-1]
+            for _ in range(100):  # with more lines between the look and the removal, fewer seeds are needed
+                pass
+            if last in self:
+                self.remove(last)
+            return last
+
+    # The scheduler switches only at lines of holdfast.
+    Idle.pop.__code__ = Idle.pop.__code__.replace(co_filename=f"{LIBRARY}planted.py")
+    _replace(connection_pool, "deque", Idle)
+
+
+def interrupted_exit_is_not_made_up() -> None:
+    _replace(holdfast.Lock, "_finish", lambda *_: None)
+
+
+def cancelled_block_keeps_lock() -> None:
+    leave = aio.Lock.__aexit__
+
+    async def leave_unless_cancelled(lock: aio.Lock, kind: Any, *error: Any) -> None:
+        if kind is not asyncio.CancelledError:
+            await leave(lock, kind, *error)
+
+    _replace(aio.Lock, "__aexit__", leave_unless_cancelled)

@@ -1,0 +1,32 @@
+"""Each of the four main checks fails for a planted bug, which is not taken for a known fault."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from simulator.one_process.drawing import NOTHING_ELSE, draw
+from simulator.one_process.finder import Finder
+from simulator.one_process.plan import Check
+from tests.one_process import planted
+
+BUGS = [
+    (planted.lock_admits_two, "threads", Check.EXCLUSION),
+    (planted.release_frees_newest_lease, "threads semaphore", Check.OWN_RELEASE),
+    (planted.two_threads_take_one_connection, "threads read", Check.OWN_REPLY),
+    (planted.interrupted_exit_is_not_made_up, "time-limit", Check.ENDS),
+    (planted.cancelled_block_keeps_lock, "cancel", Check.ENDS),
+]
+
+
+@pytest.mark.parametrize(("bug", "words", "check"), BUGS, ids=[bug.__name__ for bug, _, _ in BUGS])
+def test_a_planted_bug_breaks_its_check(finder: Finder, bug: Callable[[], None], words: str, check: Check) -> None:
+    for seed in range(1, 41):
+        plan = draw(seed, needs=[*words.split(), NOTHING_ELSE])
+        outcome = finder.run(replace(plan, prepare=bug))
+        if outcome.broken is check and not outcome.known:
+            assert finder.run(plan).broken is not check, "the program fails without the bug, too"
+            return
+    pytest.fail("no seed shows the bug")
