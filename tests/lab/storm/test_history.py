@@ -139,6 +139,20 @@ def test_an_emptied_server_is_excused_for_who_held_and_for_what_stood_but_not_fo
 FLUSH = {"at": 2.0, "what": "fault", "kind": "flush", "of": "server", "until": 2.1}
 
 
+@pytest.mark.parametrize("own_at", [1.0, 2.5], ids=["held", "told later"])
+def test_a_holder_that_goes_on_for_longer_than_a_lease_after_a_flush_is_not_excused(own_at: float) -> None:
+    ask, own, lost = held("a.1", 5, own_at, 5.0)
+    events = [{**ask, "at": 0.5}, own, lost, *held("b.1", 6, 3.0, 6.0), FLUSH]
+    for ttl_s, excuses in ((3.0, True), (2.8, False)):
+        assert CHECKERS["admission"](excused([{**START, "ttl_s": ttl_s}, *events])).ok is excuses
+
+
+def test_a_permit_that_lasts_longer_than_a_lease_is_excused_for_its_period_after_a_flush() -> None:
+    ask, own, lost = held("a.1", 5, 1.0, 5.0)
+    events = [{**START, "ttl_s": 1.0}, ask, {**own, "ttl_s": 4.0}, lost, *held("b.1", 6, 3.0, 6.0), FLUSH]
+    assert CHECKERS["admission"](excused(events)).ok
+
+
 def test_what_was_given_before_a_flush_and_told_after_it_is_excused_as_well() -> None:
     ask, own, lost = held("a.1", 5, 2.5, 5.0)
     events = [START, {**ask, "at": 1.0}, own, lost, *held("b.1", 6, 3.0, 6.0), FLUSH]

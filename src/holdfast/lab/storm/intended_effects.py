@@ -3,8 +3,8 @@
 - **kill**: a process may be killed before it records that its lease has expired. It loses the lock at the expiry.
 - **evict**: a holder notices only at its next renewal. It loses the lock when the eviction began, unless it needs more
   than one TTL to notice. Evicting a waiter changes nothing.
-- **flush**: all holders lose their locks at that moment, and all cells become empty. Only writes after the last flush
-  must survive. Tokens must still rise.
+- **flush**: each holder loses its lock at that moment, unless it needs more than one TTL to notice. All cells become
+  empty, so only writes after the last flush must survive. Tokens must still rise.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def excused(events: Iterable[Event]) -> list[Event]:
     flushes = [event for event in events if _is(event, "flush")]
     found = list(_in_epochs(events, flushes)) if flushes else events
     return by_time(
-        [*_unlogged_expiries(events), *_evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
+        [*_unlogged_expiries(events), *evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
     )
 
 
@@ -60,37 +60,41 @@ def surely_waited(
     return sum(one.weight for one in rivals) + claim.weight > capacity
 
 
-def _evictions(events: list[Event]) -> Iterator[Event]:
+def evictions(events: list[Event]) -> Iterator[Event]:
+    """Yield a "lost" at the start of its eviction for each holder that noticed within one TTL."""
     # By the claim's id, because its token can change on a quorum.
     owns: dict[Name, list[Event]] = {}
-    ends: dict[Name, float] = {}
-    ttl_s = math.inf
     for event in events:
-        if event["what"] == "start":
-            ttl_s = event.get("ttl_s", math.inf)
-        elif event["what"] == "own" and "claim" in event:
+        if event["what"] == "own" and "claim" in event:
             owns.setdefault(event["claim"], []).append(event)
-        elif event["what"] == "lost":
-            ends.setdefault(event["id"], event["at"])
-    for event in events:
-        if _is(event, "evict"):
-            for own in (own for claim in event.get("claims", ()) for own in owns.get(claim, ())):
-                if ends.get(own["id"], 0.0) <= event["until"] + ttl_s:
-                    yield _lost(own, event["at"], "evicted")
+    for eviction in (event for event in events if _is(event, "evict")):
+        evicted = [own for claim in eviction.get("claims", ()) for own in owns.get(claim, ())]
+        yield from _lost_in_time(events, evicted, eviction, "evicted")
 
 
 def _flushed(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
     for flush in flushes:
-        holders, asked = Holders(), set[Name]()
+        holders, asked, late = Holders(), set[Name](), list[Event]()
         for event in events:
             if event["at"] <= flush["until"]:
                 holders.follow(event)
                 if event["what"] == "ask":
                     asked.add(event["id"])
             elif event["what"] == "own" and event["id"] in asked:
-                yield _lost(event, flush["at"], "flushed")
-        for one in holders.all():
-            yield _lost(one.own, flush["at"], "flushed")
+                late.append(event)
+        yield from _lost_in_time(events, [*late, *(one.own for one in holders.all())], flush, "flushed")
+
+
+def _lost_in_time(events: list[Event], owns: list[Event], fault: Event, why: str) -> Iterator[Event]:
+    """Yield a "lost" at the start of ``fault`` for each of ``owns`` that does not outlast it by more than one TTL."""
+    if not owns:
+        return
+    ttl_s = next((event.get("ttl_s", math.inf) for event in events if event["what"] == "start"), math.inf)
+    ends = {event["id"]: event["at"] for event in reversed(events) if event["what"] == "lost"}
+    for own in owns:
+        # A permit of a rate limit lasts for its period, and no renewal tells it of its loss.
+        if ends.get(own["id"], 0.0) <= fault["until"] + max(ttl_s, own.get("ttl_s", 0.0)):
+            yield _lost(own, fault["at"], why)
 
 
 def _lost(own: Event, at: float, why: str) -> Event:

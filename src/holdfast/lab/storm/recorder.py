@@ -133,9 +133,8 @@ class Recorder:
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state
         weight = {} if event.claim.weight <= 1 else {"weight": event.claim.weight}
-        self.write(
-            "own", at=at, key=key, id=id, token=event.token, claim=event.claim.id, until=claim_state.deadline, **weight
-        )
+        lease = {"until": claim_state.deadline, "ttl_s": claim_state.claim.ttl_s}
+        self.write("own", at=at, key=key, id=id, token=event.token, claim=event.claim.id, **lease, **weight)
 
     @contextlib.contextmanager
     def call(self, op: str, key: str, **given: Any) -> Generator[dict[str, Any]]:
