@@ -67,7 +67,7 @@ def _values(code: str, start: int, end: int) -> Iterator[Change]:
     for found in re.compile(r"([\w.]+) ([-+]) (?=([\w.]+))").finditer(code, start, end):
         if any(kind_of(name.rpartition(".")[2]) for name in (found[1], found[3])):
             yield Change(WRONG_VALUE, *found.span(2), "-" if found[2] == "+" else "+")
-    # A parameter is confused with the stored value that the function compares it with.
+    # A parameter is confused with the column that the function compares it with.
     for stored, given in set(re.compile(r"(\w+\.\w+) [<>=]+ (p_\w+)").findall(code, start, end)):
         if kind_of(given):
             for found in re.compile(rf"\b{given}\b").finditer(code, code.index(stored, start), end):
