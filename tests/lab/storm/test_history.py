@@ -153,6 +153,14 @@ def test_a_permit_that_lasts_longer_than_a_lease_is_excused_for_its_period_after
     assert CHECKERS["admission"](excused(events)).ok
 
 
+def test_an_evicted_holder_is_excused_for_one_ttl_of_the_run_whatever_its_own() -> None:
+    ask, own, lost = held("a.1", 5, 1.0, 5.0)
+    eviction = {**FLUSH, "kind": "evict", "claims": ["a"]}
+    events = [ask, {**own, "claim": "a", "ttl_s": 4.0}, lost, *held("b.1", 6, 3.0, 6.0), eviction]
+    for ttl_s, excuses in ((3.0, True), (1.0, False)):
+        assert CHECKERS["admission"](excused([{**START, "ttl_s": ttl_s}, *events])).ok is excuses
+
+
 def test_what_was_given_before_a_flush_and_told_after_it_is_excused_as_well() -> None:
     ask, own, lost = held("a.1", 5, 2.5, 5.0)
     events = [START, {**ask, "at": 1.0}, own, lost, *held("b.1", 6, 3.0, 6.0), FLUSH]

@@ -27,7 +27,7 @@ def excused(events: Iterable[Event]) -> list[Event]:
     flushes = [event for event in events if _is(event, "flush")]
     found = list(_in_epochs(events, flushes)) if flushes else events
     return by_time(
-        [*_unlogged_expiries(events), *evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
+        [*_unlogged_expiries(events), *_evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
     )
 
 
@@ -60,7 +60,7 @@ def surely_waited(
     return sum(one.weight for one in rivals) + claim.weight > capacity
 
 
-def evictions(events: list[Event]) -> Iterator[Event]:
+def _evictions(events: list[Event]) -> Iterator[Event]:
     """Yield a "lost" at the start of its eviction for each holder that noticed within one TTL."""
     # By the claim's id, because its token can change on a quorum.
     owns: dict[Name, list[Event]] = {}
@@ -92,8 +92,9 @@ def _lost_in_time(events: list[Event], owns: list[Event], fault: Event, why: str
     ttl_s = next((event.get("ttl_s", math.inf) for event in events if event["what"] == "start"), math.inf)
     ends = {event["id"]: event["at"] for event in reversed(events) if event["what"] == "lost"}
     for own in owns:
-        # A permit of a rate limit lasts for its period, and no renewal tells it of its loss.
-        if ends.get(own["id"], 0.0) <= fault["until"] + max(ttl_s, own.get("ttl_s", 0.0)):
+        # A flush also takes the permits of rate limits, which last for their period and are never renewed.
+        period_s = own.get("ttl_s", 0.0) if _is(fault, "flush") else 0.0
+        if ends.get(own["id"], 0.0) <= fault["until"] + max(ttl_s, period_s):
             yield _lost(own, fault["at"], why)
 
 
