@@ -377,17 +377,24 @@ def test_a_cancellation_at_any_moment_leaves_nothing_of_a_redis_lock_that_never_
                 async with both:
                     await asyncio.sleep(0.001)
 
-            steps, ended = 0, False
-            while not ended:
-                steps += 1 + steps // 20
-                task = asyncio.create_task(block())
-                for _ in range(steps):
-                    await asyncio.sleep(0)
-                ended = task.done()
-                task.cancel()
-                await asyncio.wait({task})
-                assert not await old().locked(), f"cancelled after {steps} steps"
-            assert steps > 4  # a step for each request at least; how many more depends on the server's speed
+            async def cancel_ever_later() -> int:
+                steps, ended = 0, False
+                while not ended:
+                    steps += 1 + steps // 20
+                    task = asyncio.create_task(block())
+                    for _ in range(steps):
+                        await asyncio.sleep(0)
+                    ended = task.done()
+                    task.cancel()
+                    await asyncio.wait({task})
+                    assert not await old().locked(), f"cancelled after {steps} steps"
+                return steps
+
+            # On a busy machine, replies may come within so few steps that one sweep tries too few moments.
+            for _ in range(50):
+                if (steps := await cancel_ever_later()) > 20:
+                    break
+            assert steps > 20
             async with asyncio.timeout(40), both:
                 pass
 
