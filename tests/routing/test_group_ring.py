@@ -13,11 +13,11 @@ from holdfast.core.groups.roster import NODE, split_payload
 from holdfast.hooks import RouteEvent
 from holdfast.lab.servers import eventually
 from holdfast.placement import ALGORITHMS
-from simulator.protocols import plan_of
 from simulator.simulation import run
 from tests.core.groups.test_group import cut_off
 from tests.support.apis import Api, go, held
 from tests.support.engines import DOCUMENT_STORES, EXCLUSIVE, SAME_ENGINE_ELSEWHERE, SHARED
+from tests.support.saved_plans import saved_plan
 
 TTL_S, GRACE_S = 15, 20
 
@@ -225,4 +225,4 @@ def test_a_ring_follows_joins_and_drains_on_each_engine(request: pytest.FixtureR
 
 
 def test_a_member_that_is_first_seen_after_an_outage_is_kept_too() -> None:
-    assert run(plan_of("ring@documents", 30)).violations == []
+    assert run(saved_plan("ring@documents", 30)).violations == []

@@ -16,6 +16,7 @@ from holdfast.model import NEVER_S
 from simulator.backends import real_redis
 from simulator.protocols import KINDS, plan_of
 from simulator.simulation import run
+from tests.support.saved_plans import saved_plan
 
 Patch = pytest.MonkeyPatch
 
@@ -140,4 +141,4 @@ def test_a_lock_that_is_free_at_each_comparison_but_held_between_them_shows_no_d
         real_redis.require()
     except NotInstalled as missing:
         pytest.skip(str(missing))
-    assert run(plan_of("election@quorum", 93)).violations == []
+    assert run(saved_plan("election@quorum", 93)).violations == []

@@ -22,6 +22,7 @@ from simulator.faults import Fault
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from tests.support.saved_plans import saved_plan
 
 SEEDS = 3000
 
@@ -110,4 +111,4 @@ def test_a_planted_bug_is_found(
 
 def test_the_sender_of_a_lease_cannot_attach_it_after_its_release() -> None:
     """In this run, a sender that still knew the token would restore the released claim."""
-    assert run(plan_of("detach@quorum", 1032)).ok
+    assert run(saved_plan("detach@quorum", 1032)).ok

@@ -18,12 +18,14 @@ from simulator.faults import Fault
 from simulator.plan import Plan
 from simulator.protocols import KINDS, PROTOCOLS, plan_of
 from simulator.simulation import Outcome, run
+from tests.support.saved_plans import saved_plan
 
 RUNS = [(protocol, 1 + number % 7) for number, protocol in enumerate(PROTOCOLS)]
 RUNS += [(protocol, seed) for protocol in PROTOCOLS if "@" not in protocol for seed in (8, 9)]
 
 TRACES = f"""
 from simulator.simulation import run
+from tests.support.saved_plans import saved_plan
 from simulator.protocols import plan_of
 for protocol, seed in reversed({RUNS!r}):
     print(run(plan_of(protocol, seed)).trace())
@@ -146,7 +148,7 @@ def test_a_host_whose_clock_was_slow_gets_on_once_that_is_healed(protocol: str) 
 
 def test_a_claim_to_a_partition_that_is_lost_while_nobody_answers_is_followed_by_another() -> None:
     """It was asked for, in vain, and then waited for for ever: the partition had no owner."""
-    assert run(plan_of("partitions", 1913).but(tasks=2)).violations == []
+    assert run(saved_plan("partitions", 1913).but(tasks=2)).violations == []
 
 
 def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> None:
@@ -162,4 +164,4 @@ def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> No
 
 
 def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> None:
-    assert not run(plan_of("extend", 100033)).violations
+    assert not run(saved_plan("extend", 100033)).violations

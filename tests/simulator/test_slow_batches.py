@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from simulator.protocols import plan_of
 from simulator.simulation import run
+from tests.support.saved_plans import saved_plan
 
 
 @pytest.mark.slow
 def test_partitions_keep_their_owner_if_a_whole_batch_of_renewals_times_out() -> None:
-    outcome = run(plan_of("balancing@documents", 317))
+    outcome = run(saved_plan("balancing@documents", 317))
     assert [one.text for verdict in outcome.verdicts for one in verdict.violations] == []
