@@ -107,12 +107,12 @@ def found(protocol: str, seed: int) -> set[str]:
 
 
 BUGS = [
-    ("long-holds", any_reply_renews, "holds, but the engine says that it waits", 300),
+    ("long-holds", any_reply_renews, "holds, but the engine says that it waits", 634),
     ("lock", counts_from_the_first_try, "ended lease", 365),
     ("crowd@redis", nobody_admits_the_rest, "fits, but is not admitted", 27),
     ("lock@redis", a_release_deletes_the_queue, "waits, but the engine does not know it", 38),
-    ("rate", nobody_asks_again, "sleeps past its turn", 1890),
-    ("rate@redis", nobody_asks_again, "sleeps past its turn", 555),
+    ("rate", nobody_asks_again, "sleeps past its turn", 4084),
+    ("rate@redis", nobody_asks_again, "sleeps past its turn", 615),
     ("group", members_stay_out, "is not in its group", 1),
     ("detach", everybody_gets_a_ticket, "two at once", 1),
     ("detach", attach_drops_max_hold, "too long", 1),

@@ -75,7 +75,7 @@ BUGS = {
         "once", "once: twice", once.KeyRun, "begin", "if await self.is_done()", "if False"
     ),
     "a second copy of an interrupted request sets a mark": Bug(
-        "once", "agreement: has ended", Session, "enter", "claim_state.unknown = True", "pass", range(1155, 2500)
+        "once", "agreement: has ended", Session, "enter", "claim_state.unknown = True", "pass", range(5350, 9000)
     ),
     "a task removes the mark of the next": Bug(
         "queued-once", "once: twice", once, "remove_mark", " or claim_id not in (None, found.id)", ""
@@ -151,7 +151,7 @@ BUGS = {
     ),
     "a second Ctrl-C, in a hook, skips the release": Bug(
         "lock-uses", "agreement: has ended", ClaimRegistry, "end_and_release",
-        "finally:", "except ZeroDivisionError: pass\n    else:", range(1713, 20_000),
+        "finally:", "except ZeroDivisionError: pass\n    else:", range(3825, 20_000),
     ),
     "a hook hears of two ends": Bug(
         "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
@@ -200,7 +200,7 @@ BUGS = {
         "update(session, self._open, session.runtime.now() + session.patience_s)", "read(session)",
     ),
     "a barrier forgets a slow party that is still queued": Bug(
-        "barrier", "rounds: short", barrier.Arrival, "_open", " or id in queued", ""
+        "barrier", "rounds: short", barrier.Arrival, "_open", " or id in queued", "", range(835, 2500)
     ),
     "a barrier lets all who wait through": Bug(
         "barrier", "rounds: too many", barrier.Arrival, "_open", "parties[:size]", "parties"
@@ -249,7 +249,7 @@ BUGS = {
     ),
     "a member that leaves pushes out one that an outage has removed": Bug(
         "ring@documents", "steadiness: dropped", GroupNodes, "_update", "2 * len(listed)", "len(listed)",
-        range(165, 2000),
+        range(2752, 5000),
     ),
     "a ring keeps the dead for ever": Bug("ring", "ring: missed", GroupNodes, "_update", "now < until and ", ""),
     "every call tests an avoided node": Bug(

@@ -101,7 +101,7 @@ BUGS = (
     Bug(watches_one_batch, "semaphore", "ended claims", KILLS, 99),
     Bug(overlooks_a_dead_waiter, "rwlock", "ended claims", KILLS, 322),
     Bug(lets_waiters_oversleep, "rate", "agreement", (), 1),
-    Bug(ignores_an_overflow, "crowd", "agreement", (), 231),
+    Bug(ignores_an_overflow, "crowd", "agreement", (), 3779),
     Bug(ignores_a_reboot, "lock", "progress", ("reboot", "power cut"), 17),
     Bug(counts_tokens, "lock", "tokens", ("power cut",), 51),
 )
