@@ -94,7 +94,7 @@ BUGS = [
     (token_is_told_to_no_node, plans_of("lock"), "tokens", 3),
     (minority_is_enough, plans_of("cells"), "linearizable", 2),
     (read_shows_a_raised_fence, plans_of("cells"), "linearizable", 7),
-    (waiters_trust_the_clock, plans_of("election"), "orphans", 20),
+    (waiters_trust_the_clock, plans_of("election"), "orphans", 140),
 ]
 
 

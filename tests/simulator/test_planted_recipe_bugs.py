@@ -75,7 +75,7 @@ BUGS = {
         "once", "once: twice", once.KeyRun, "begin", "if await self.is_done()", "if False"
     ),
     "a second copy of an interrupted request sets a mark": Bug(
-        "once", "agreement: has ended", Session, "enter", "claim_state.unknown = True", "pass", range(5350, 9000)
+        "once", "agreement: has ended", Session, "enter", "claim_state.unknown = True", "pass", range(56_038, 60_000)
     ),
     "a task removes the mark of the next": Bug(
         "queued-once", "once: twice", once, "remove_mark", " or claim_id not in (None, found.id)", ""
