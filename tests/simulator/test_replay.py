@@ -165,3 +165,8 @@ def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> No
 
 def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> None:
     assert not run(saved_plan("extend", 100033)).violations
+
+
+@pytest.mark.xfail(raises=AssertionError, reason="after a failover, the engine keeps a mark that its client has ended")
+def test_no_mark_of_a_begun_run_outlasts_a_failover() -> None:
+    assert run(saved_plan("once", 5350)).violations == []
