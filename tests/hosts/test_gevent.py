@@ -1,11 +1,16 @@
-"""Under gevent, greenlets acquire a lock in turns, and their leases are renewed."""
+"""Under gevent, greenlets acquire a lock in turns, their leases are renewed, and SIGTERM releases them."""
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
+from collections.abc import Callable
 
 import pytest
+
+from tests.support.observer import Observer
 
 pytestmark = pytest.mark.live
 
@@ -100,3 +105,117 @@ def test_a_second_renewer_keeps_a_lease_while_no_greenlet_runs(url: str) -> None
     assert done.returncode == 0, done.stderr
     lost = int(done.stdout)
     assert [line.partition(" (")[0] for line in done.stderr.splitlines()] == ["lost lock:x"] * lost
+
+
+# -- ends and forks
+
+on_posix = pytest.mark.skipif(os.name == "nt", reason="the programs fork and use SIGTERM")
+
+HOLDS = """
+from gevent import monkey
+monkey.patch_all()
+
+import os, signal, sys, threading
+import gevent, gevent.event
+import holdfast
+from holdfast.sync import last_release
+
+last_release.TELL_S = last_release.PATIENCE_S = 30.0
+url, interrupted = sys.argv[1:]
+hf, inside = holdfast.connect(url), gevent.event.Event()
+
+def terminate():
+    signal.raise_signal(signal.SIGTERM)
+
+def is_taken(name):
+    with holdfast.connect(url) as other:
+        return other.lock(name).try_acquire() is None
+
+def work(lease):
+    while lease.is_held:
+        gevent.sleep(0.001)
+    print("works without its lock", flush=True)
+
+def hold(told):
+    with hf.lock("other", ttl_s=600) as lease:
+        lease.on_lost(lambda: told(lease))
+        inside.set()
+        work(lease)
+
+def hold_until_the_end():
+    inside.wait()
+    with hf.lock("main", ttl_s=600) as lease:
+        if interrupted == "main":
+            terminate()
+        elif interrupted == "greenlet":
+            gevent.spawn(terminate)
+        else:
+            gevent.get_hub().loop.run_callback(terminate)
+        work(lease)
+"""
+
+
+def run(program: str, url: str, interrupted: str = "hub") -> tuple[int, str, str]:
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", HOLDS + program, url, interrupted]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return done.returncode, done.stdout, done.stderr
+
+
+@on_posix
+@pytest.mark.parametrize("interrupted", ["hub", "main", "greenlet"])
+@pytest.mark.parametrize("start", ["gevent.spawn(hold, told)", "threading.Thread(target=hold, args=[told]).start()"])
+def test_sigterm_stops_all_greenlets_and_tells_holders_before_it_releases(
+    redis_url: str, observer: Callable[[str], Observer], start: str, interrupted: str
+) -> None:
+    program = f"""
+told = lambda lease: print(lease.state, is_taken("other"), flush=True)
+{start}
+hold_until_the_end()
+"""
+    assert run(program, redis_url, interrupted) == (-signal.SIGTERM, "LOST True\n", "")
+    assert observer(redis_url).claims("main") == observer(redis_url).claims("other") == ()
+
+
+@on_posix
+@pytest.mark.parametrize("sleep", ["gevent.sleep", "monkey.get_original('time', 'sleep')"])
+def test_a_callback_that_does_not_return_at_sigterm_leaves_the_leases_to_expire(
+    redis_url: str, observer: Callable[[str], Observer], sleep: str
+) -> None:
+    program = f"""
+last_release.TELL_S = last_release.PATIENCE_S = 0.05
+gevent.spawn(hold, lambda _: {sleep}(600))
+hold_until_the_end()
+"""
+    assert run(program, redis_url) == (-signal.SIGTERM, "", "")
+    assert observer(redis_url).holders("other")
+
+
+@on_posix
+def test_a_handler_that_exits_releases_the_leases_of_greenlets(
+    redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    program = """
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+work = lambda lease: gevent.sleep(600)
+gevent.spawn(hold, lambda lease: print(lease.state, flush=True))
+hold_until_the_end()
+"""
+    assert run(program, redis_url) == (7, "LOST\n", "")
+    assert observer(redis_url).claims("main") == observer(redis_url).claims("other") == ()
+
+
+@on_posix
+def test_the_renewer_that_a_forked_child_inherits_ends_quietly(redis_url: str) -> None:
+    program = """
+import gc
+with hf.lock("main", ttl_s=600):
+    idents = [one.ident for one in threading.enumerate() if one.name == "holdfast-renewer"]
+    (renewer,) = [one for one in gc.get_objects() if id(one) in idents]
+    if not (child := os.fork()):
+        while not renewer.dead:
+            gevent.sleep(0.01)
+        os._exit(0)
+    print(os.waitpid(child, 0)[1])
+"""
+    assert run(program, redis_url) == (0, "0\n", "")

@@ -171,8 +171,25 @@ class Server:
 hf = holdfast.connect(os.environ["ENGINE"])
 kept = hf.lock("x", ttl_s=600).acquire()
 before = signal.signal(signal.SIGTERM, Server().stop)
-assert before is signal.SIG_DFL
 signal.signal(signal.SIGTERM, before)
+ready()
+idle()
+""",
+    "restores the previous handler and raises the signal again": """
+def stop(signum, frame):
+    signal.signal(signum, before)
+    signal.raise_signal(signum)
+kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
+before = signal.signal(signal.SIGTERM, stop)
+ready()
+idle()
+""",
+    "connects after its event loop has removed a handler": """
+holdfast.connect(os.environ["ENGINE"])
+async def main():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print)
+asyncio.run(main())
+kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
 ready()
 idle()
 """,
@@ -221,10 +238,13 @@ asyncio.run(main())
     assert (view.claims("x"), view.claims("y")) == ((), ())
 
 
-def test_a_program_keeps_its_own_handler(redis_url: str, observer: Callable[[str], Observer]) -> None:
+def test_a_program_keeps_its_own_handler_and_its_locks_even_if_it_calls_the_previous_handler(
+    redis_url: str, observer: Callable[[str], Observer]
+) -> None:
     program = """
 def stop(signum, frame):
-    print("stops", kept.is_held, callable(before), flush=True)
+    before(signum, frame)
+    print("stops", kept.is_held, holdfast.connect(os.environ["ENGINE"]).lock("x").try_acquire(), flush=True)
     kept.release()
     sys.exit(7)
 hf = holdfast.connect(os.environ["ENGINE"])
@@ -237,9 +257,48 @@ idle()
 """
     with run(program, redis_url) as process:
         process.terminate()
-        assert process.communicate(timeout=60)[0] == "stops True False\n"
+        assert process.communicate(timeout=60)[0] == "stops True None\n"
         assert process.returncode == 7
     assert (observer(redis_url).claims("x"), observer(redis_url).claims("y")) == ((), ())
+
+
+def test_an_event_loop_keeps_its_own_handler(redis_url: str, observer: Callable[[str], Observer]) -> None:
+    program = """
+async def main():
+    hf, stop = aio.connect(os.environ["ENGINE"]), asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    async with hf.lock("x", ttl_s=600) as lease:
+        ready()
+        await stop.wait()
+        print(lease.state)
+asyncio.run(main())
+"""
+    with run(program, redis_url) as process:
+        process.terminate()
+        assert (process.communicate(timeout=60)[0], process.returncode) == ("HELD\n", 0)
+    assert observer(redis_url).claims("x") == ()
+
+
+@pytest.mark.parametrize(
+    "restore",
+    [
+        "signal.signal(signal.SIGTERM, signal.SIG_DFL)",
+        "loop = asyncio.new_event_loop(); loop.add_signal_handler(signal.SIGTERM, print); loop.close()",
+    ],
+)
+def test_a_program_that_restores_the_default_action_leaves_its_leases_to_expire(
+    redis_url: str, observer: Callable[[str], Observer], restore: str
+) -> None:
+    program = f"""
+kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
+{restore}
+ready()
+idle()
+"""
+    with run(program, redis_url) as process:
+        process.terminate()
+        assert process.wait(60) == -signal.SIGTERM
+    assert observer(redis_url).holders("x")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells which signals C code handles")

@@ -1,21 +1,17 @@
-"""A SIGTERM handler that releases this process's leases before the process dies.
+"""A SIGTERM handler that releases this process's leases, and then lets the signal kill the process.
 
-The handler is needed because Python runs no `atexit` functions on SIGTERM. After releasing the leases, it lets the
-signal kill the process as usual.
-
-If the program has its own SIGTERM handler, holdfast leaves that in place. Holdfast's handler is also invisible to
-other code: `signal.getsignal` reports it as `signal.SIG_DFL`. So code that installs or restores a handler later
-behaves as it would without holdfast.
+Python runs no `atexit` functions on SIGTERM. The handler only ever replaces the default action: while the program has a
+handler of its own, the program decides whether the process ends.
 """
 
 from __future__ import annotations
 
-import _thread
 import contextlib
 import os
 import signal
+import sys
+import threading
 import weakref
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -23,33 +19,8 @@ from .._util import exits, forks
 from ..contract import Capabilities
 from . import last_release
 
-_signal: Any = import_module("_signal")
-
-
-class ReleasingDefault(int):
-    """The handler. It compares equal to `signal.SIG_DFL`, and the module `signal` reports it as that."""
-
-    __slots__ = ()
-
-    def __call__(self, signum: int, frame: object) -> None:
-        if hasattr(signal, "pthread_sigmask") and signum in signal.pthread_sigmask(signal.SIG_BLOCK, []):
-            # Another thread received the signal, which the program has put off. It stays pending for this thread.
-            signal.raise_signal(signum)
-            return
-        signal.signal(signum, signal.SIG_DFL)  # a second SIGTERM ends the process at once
-        if exits.has_begun and not exits.has_ended:  # the interrupted code is releasing already
-            exits.at_end(lambda: signal.raise_signal(signum), last=True)
-            return
-        try:
-            last_release.tell_holders()
-            last_release.release_all()
-        finally:
-            signal.raise_signal(signum)
-            os._exit(128 + signum)  # something has handled the signal meanwhile, but the leases are gone
-
-    def __del__(self) -> None:
-        # Python frees this object when the application installs a handler of its own.
-        _follow(_signal.getsignal(signal.SIGTERM))
+_followed: weakref.ref[Any] | None = None
+"""The program's own handler for SIGTERM."""
 
 
 def watch(engine: Capabilities) -> None:
@@ -62,30 +33,67 @@ def watch(engine: Capabilities) -> None:
         _install()
 
 
+def release_and_terminate(signum: int, frame: object) -> None:
+    """Handle SIGTERM. Do nothing if another handler has replaced this one, and calls it as the previous one."""
+    if not _is_installed():
+        return
+    if hasattr(signal, "pthread_sigmask") and signum in signal.pthread_sigmask(signal.SIG_BLOCK, []):
+        # Another thread received the signal, which the program has put off. It stays pending for this thread.
+        signal.raise_signal(signum)
+        return
+    signal.signal(signum, signal.SIG_DFL)  # a second SIGTERM ends the process at once
+    if exits.has_begun and not exits.has_ended:  # the interrupted code is releasing already
+        exits.at_end(lambda: signal.raise_signal(signum), last=True)
+        return
+    try:
+        _release_while_the_main_thread_stands_still()
+    finally:
+        signal.raise_signal(signum)
+        os._exit(128 + signum)  # something has handled the signal meanwhile, but the leases are gone
+
+
+def _release_while_the_main_thread_stands_still() -> None:
+    if (monkey := sys.modules.get("gevent.monkey")) is None:
+        _release()
+        return
+    # The handler may have interrupted gevent's hub, which cannot wait. In any other greenlet, a wait would let the
+    # rest work on without their locks. So a real thread releases, and a real lock stops all greenlets of this one.
+    start_thread, new_lock = monkey.get_original("_thread", ["start_new_thread", "allocate_lock"])
+    done = new_lock()
+    done.acquire()
+
+    def release() -> None:
+        try:
+            _release()
+        finally:
+            done.release()
+
+    start_thread(release, ())
+    done.acquire(timeout=last_release.TELL_S + last_release.PATIENCE_S)
+
+
+def _release() -> None:
+    last_release.tell_holders()
+    last_release.release_all()
+
+
+def _is_installed() -> bool:
+    return signal.getsignal(signal.SIGTERM) is release_and_terminate
+
+
 def _install(_: object = None) -> None:
-    """Install the handler, or `_follow` the program's own. `weakref` passes the unused argument."""
-    if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
-        _follow(_signal.getsignal(signal.SIGTERM))
+    """Install the handler if SIGTERM has its default action. `weakref` passes the unused argument."""
+    global _followed  # noqa: PLW0603
+    handler = signal.getsignal(signal.SIGTERM)
+    if handler is not signal.SIG_DFL:
+        # uvicorn restores the default action when it stops, and then raises the signal again. Its handler is freed in
+        # between, which is the only chance to install ours. If a handler is not freed, the leases expire.
+        with contextlib.suppress(TypeError):  # not all handlers support weak references
+            _followed = weakref.ref(handler, _install)
     # Process 1, such as a container's main process, needs no handler, because SIGTERM does not terminate it by default.
     elif os.getpid() != 1 and not _is_handled_in_c(signal.SIGTERM):
-        # Only the main thread may install a signal handler. Other threads get a ValueError, and go on without one.
-        with contextlib.suppress(ValueError):
-            _signal.signal(signal.SIGTERM, ReleasingDefault(signal.SIG_DFL))
-
-
-_followed: weakref.ref[Any] | None = None
-"""The program's own handler for SIGTERM."""
-
-
-def _follow(handler: Any) -> None:
-    """Install holdfast's handler once the application's is removed, which a weak reference usually reveals.
-
-    For example, uvicorn removes its handler at shutdown, and then sends itself SIGTERM.
-    """
-    global _followed  # noqa: PLW0603
-    if callable(handler) and not isinstance(handler, ReleasingDefault):
-        with contextlib.suppress(TypeError):  # some built-in callables do not support weak references
-            _followed = weakref.ref(handler, _install)
+        with contextlib.suppress(ValueError):  # only the main thread may install a signal handler
+            signal.signal(signal.SIGTERM, release_and_terminate)
 
 
 def _is_handled_in_c(signum: int) -> bool:
@@ -111,15 +119,13 @@ _forking: set[int] = set()
 
 
 def _before_fork() -> None:
-    if isinstance(_signal.getsignal(signal.SIGTERM), ReleasingDefault) and signal.SIGTERM not in signal.pthread_sigmask(
-        signal.SIG_BLOCK, [signal.SIGTERM]
-    ):
-        _forking.add(_thread.get_ident())
+    if _is_installed() and signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]):
+        _forking.add(threading.get_ident())
 
 
 def _after_fork() -> None:
-    if _thread.get_ident() in _forking:
-        _forking.discard(_thread.get_ident())
+    if threading.get_ident() in _forking:
+        _forking.discard(threading.get_ident())
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
 
@@ -127,7 +133,7 @@ def _after_fork_in_child() -> None:
     """Remove holdfast's SIGTERM handler in a forked child, so that the signal kills the child at once, even during a
     long call into C code. The handler is installed again if the child creates its own client.
     """
-    if isinstance(_signal.getsignal(signal.SIGTERM), ReleasingDefault):
+    if _is_installed():
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _after_fork()
     _forking.clear()
