@@ -10,11 +10,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 
 from ._migration import old_paths as _old_paths
 
 __version__ = "0.1.0.dev0"
+
+# redis-py and some engines import this module, which Python refuses once the main thread has ended. Another thread may
+# connect only then.
+with contextlib.suppress(RuntimeError):
+    importlib.import_module("concurrent.futures.thread")
 
 _PACKAGES = ("aio", "testing")
 _NAMES = {

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import operator
+import functools
+import os
 import sys
 import threading
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any
 
 from . import forks
@@ -21,7 +21,6 @@ has_ended = False
 
 _steps: list[Callable[[], object]] = []
 _watches_child = False
-_importing = threading.RLock()
 
 
 class ThreadCallback:
@@ -71,23 +70,6 @@ class _AfterAtexit:
 atexit.register(_AfterAtexit())
 
 
-def import_thread_pools() -> None:
-    """Import the module of `ThreadPoolExecutor`, as most engines' libraries do, even if the main thread has ended.
-
-    Python refuses the module's exit handler then. So that is called at once, as it would have been by now.
-    """
-    try:
-        import_module("concurrent.futures.thread")
-    except RuntimeError:
-        names = threading.__dict__
-        with _importing:
-            register, names["_register_atexit"] = names["_register_atexit"], operator.call
-            try:
-                import_module("concurrent.futures.thread")
-            finally:
-                names["_register_atexit"] = register
-
-
 def watch_child() -> None:
     """Clean up also if this process is a forked child of `multiprocessing`, which runs no `atexit` functions."""
     global _watches_child  # noqa: PLW0603
@@ -95,9 +77,7 @@ def watch_child() -> None:
     if _watches_child or package is None or util is None:
         return
     if package.parent_process() is None:
-        if getattr(package.current_process(), "_inheriting", False):
-            # A new child imports the main module first, and then discards its finalizers.
-            util.register_after_fork(watch_child, lambda again: again())  # pyright: ignore[reportUnknownLambdaType]
+        _watch_again_at_start(util, os.getpid())
         return
     _watches_child = True
     if package.get_start_method(allow_none=True) == "spawn":
@@ -107,6 +87,13 @@ def watch_child() -> None:
         threading.Thread(target=_end_after_threads, name="holdfast-exit").start()
     else:
         util.Finalize(None, _end_child, exitpriority=-sys.maxsize)
+
+
+@functools.cache
+def _watch_again_at_start(util: Any, pid: int) -> None:
+    # A forkserver's child imports the main module before it knows that it is a child, and then discards its finalizers.
+    # `multiprocessing` calls this after that. It also does so in this process's own children, which may need nothing.
+    util.register_after_fork(watch_child, lambda again: os.getpid() == pid and again())  # pyright: ignore[reportUnknownLambdaType]
 
 
 def _end_child() -> None:

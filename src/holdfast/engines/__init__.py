@@ -10,7 +10,6 @@ import os
 from typing import Any, cast
 
 from .._transport.urls import resolve_aliases
-from .._util import exits
 from .._util.messages import get_logger
 from .._util.secret_url import SecretUrl, hide_variables
 from .._util.text_input import decode_text
@@ -102,7 +101,6 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
     ``scope`` says how widely the locks must be shared: within one "process", one "machine", or a "fleet" of machines.
     Raises `Unsupported` if the engine cannot share them that widely.
     """
-    exits.import_thread_pools()
     if target is None and "HOLDFAST_URL" not in os.environ and scope in (None, "machine", "process"):
         from .sqlite.engine import default_url
 
