@@ -84,7 +84,7 @@ def test_a_cell_that_is_being_written_is_refused_to_a_handler() -> None:
         errors: list[Misuse] = []
 
         def handle() -> None:
-            if cell._lock._lock._is_owned():
+            if cell._lock._is_in_call:
                 with pytest.raises(Misuse, match="interrupted another call") as caught:
                     cell.put(b"inner")
                 errors.append(caught.value)

@@ -1,4 +1,4 @@
-"""The private names of other libraries that holdfast uses: they exist, stand in one file, and have an upper bound."""
+"""holdfast uses few private names of other libraries: they are listed, exist, and have an upper bound."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import ast
 import re
 import runpy
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -143,6 +143,78 @@ def test_the_library_has_an_upper_bound_that_dependabot_raises(library: str) -> 
     assert bounds
     assert all("<" in str(bound) and version(library) in bound for bound in bounds)
     assert f"dependency-name: {library}\n" in (ROOT / ".github" / "dependabot.yml").read_text()
+
+
+DOCUMENTED = {"_asdict", "_replace", "_fields", "_exit", "_thread", "_get_running_loop"}
+"""Names that Python documents or exports despite their underscore."""
+
+REMAINING = {
+    # FastAPI must await this function, and Python 3.11 has no `inspect.markcoroutinefunction`.
+    "integrations/starlette.py": "_is_coroutine",
+    # Django has no public way to tell the transaction of a `TestCase` from the application's.
+    "integrations/django/transactions.py": "_from_testcase",
+    # A signal handler must not wait for a mutex that the interrupted code holds.
+    "engines/sqlite/database.py": "_is_owned",
+    "engines/sqlite/forking.py": "_is_owned",
+    "engines/zookeeper/connection.py": "_is_owned",
+    # These look at the stack to find a lease's holder.
+    "core/statements.py": "_getframe _pytest",
+    "sync/last_release.py": "_current_frames",
+    "_runtime/threads.py": "_current_frames",
+}
+"""What remains besides `USES`, whose libraries have no public way to do what is needed."""
+
+
+def private(dotted: str) -> set[str]:
+    return {name for name in dotted.split(".") if re.fullmatch(r"_[a-z]\w*", name)}
+
+
+def defined_in(tree: ast.AST) -> Iterator[str]:
+    for node in ast.walk(tree):
+        match node:
+            case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.Name(name, ast.Store()):
+                yield name
+            case ast.Attribute(ast.Name("self" | "cls"), name, ast.Store()):
+                yield name
+
+
+def foreign_in(tree: ast.AST, own: set[str]) -> set[str]:
+    """Return the private names that are taken from another library's module, or are not among ``own``."""
+    found: set[str] = set()
+    modules = {one.asname or one.name for node in ast.walk(tree) if isinstance(node, ast.Import) for one in node.names}
+    for node in ast.walk(tree):
+        match node:
+            case ast.Import(names):
+                found.update(*(private(one.name) for one in names))
+            case ast.ImportFrom(str(module), names, 0) if not module.startswith("holdfast"):
+                found.update(private(module), *(private(one.name) for one in names))
+            case ast.Attribute(value, name):
+                found |= private(name) if ast.unparse(value) in modules else private(name) - own
+            case ast.Constant(str(text)) if re.fullmatch(r"[\w.]+", text):  # as for `getattr` and `import_module`
+                found |= private(text) - own
+    return found
+
+
+def test_no_other_private_name_of_another_library_is_used() -> None:
+    """This misses an attribute of another library's object if holdfast has one of the same name."""
+    trees = {path.relative_to(SOURCE): ast.parse(path.read_text("utf-8")) for path in SOURCE.rglob("*.py")}
+    own = {name for path, tree in trees.items() for name in (*path.with_suffix("").parts, *defined_in(tree))}
+    own |= {"_async", "_holdfast", "_rate_limited"}  # holdfast's own, which stand only in strings
+    found = {
+        path.as_posix(): foreign_in(tree, own) - DOCUMENTED - set(REMAINING.get(path.as_posix(), "").split())
+        for path, tree in trees.items()
+        if path.parts[0] not in ("lab", "testing")
+    }
+    for use in USES:
+        found[use.file] -= {*use.unchecked.split(), *(name for _, names in use.objects() for name in names.split())}
+    assert {file: names for file, names in found.items() if names} == {}
+
+
+@pytest.mark.parametrize(
+    "code", ["import _x", "from a._x import b", "from a import _x", "a.b._x", "getattr(a, '_x')", "import a; a._own"]
+)
+def test_each_way_to_use_a_private_name_is_found(code: str) -> None:
+    assert foreign_in(ast.parse(code), {"_own"})
 
 
 def test_an_apscheduler_that_would_run_jobs_on_every_machine_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -55,6 +55,19 @@ def test_an_error_during_the_clean_up_after_a_limit_stays_an_error(strike: Calla
         pytest.fail("the limit did not strike")
 
 
+def test_a_limit_is_found_behind_an_error_that_does_not_name_it_as_its_cause(strike: Callable[[], None]) -> None:
+    def connect() -> None:
+        try:
+            strike()
+        except Exception:
+            raise OSError("no connection") from None
+
+    with pytest.raises(Unavailable) as caught:
+        wrapped(connect)
+    with pytest.raises(Limit):
+        raise_interruption(caught.value)
+
+
 def test_a_limit_ends_a_celery_task_that_is_being_sent_again(strike: Callable[..., None]) -> None:
     from celery import Celery
 

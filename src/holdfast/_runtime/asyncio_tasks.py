@@ -21,6 +21,7 @@ from ..model import NEVER_S, Signal, Turnstile
 
 T = TypeVar("T")
 
+# asyncio exports this in its `__all__`. Unlike `get_running_loop`, it returns None if no loop runs.
 _running_loop = asyncio._get_running_loop  # pyright: ignore[reportPrivateUsage]
 
 OTHER_LOOP = (
@@ -34,7 +35,7 @@ def anyio_shield() -> contextlib.AbstractContextManager[object]:
 
     A cancelled scope cancels its tasks anew in every iteration of the loop, so waiting inside it would spin.
     """
-    if "anyio._backends._asyncio" not in sys.modules or _running_loop() is None:
+    if "anyio" not in sys.modules or _running_loop() is None:
         return contextlib.nullcontext()
     scope: contextlib.AbstractContextManager[object] = sys.modules["anyio"].CancelScope(shield=True)
     return scope

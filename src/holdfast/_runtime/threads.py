@@ -5,7 +5,6 @@ Its methods are declared ``async``, but block and never suspend. So `drive` runs
 
 from __future__ import annotations
 
-import contextlib
 import queue
 import sys
 import threading
@@ -130,10 +129,13 @@ class ThreadMailbox:
 class _Background(threading.Thread):
     """One of holdfast's own threads, which never takes over the reading of signals."""
 
-    def _delete(self) -> None:
-        # Under gevent this is a greenlet. It survives a fork, but `threading` has forgotten it when it ends.
-        with contextlib.suppress(KeyError):
-            super()._delete()  # type: ignore[misc]
+    def run(self) -> None:
+        try:
+            super().run()
+        finally:
+            # Under gevent this is a greenlet, which survives a fork although `threading` forgets it. It would end with
+            # a KeyError, unless `threading` has come to know it again, as it does when asked for the current thread.
+            threading.current_thread()
 
 
 class ThreadRuntime:

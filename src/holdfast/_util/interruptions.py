@@ -6,28 +6,31 @@ connection or a callback catches them as well, and the task would then run on pa
 
 from __future__ import annotations
 
-import sys
+import signal
 import threading
 import traceback
-from importlib import import_module
-from typing import Any
-
-_signal: Any = import_module("_signal")  # `signal` converts each handler to an enum, which is slow
+from types import FrameType
 
 
 def interruption_in(error: BaseException) -> BaseException | None:
     """Return the exception of a signal handler, if ``error`` is one or was raised in its place."""
     if threading.current_thread() is not threading.main_thread():
         return None
-    handlers = {getattr(_signal.getsignal(number), "__code__", None) for number in range(1, _signal.NSIG)}
-    chain: list[BaseException] = []
-    cause: BaseException | None = error
-    while cause is not None and cause not in chain:
+    handlers = {getattr(signal.getsignal(number), "__code__", None) for number in range(1, signal.NSIG)}
+    chain, frames = [error], _frames_of(error)
+    unwound = set(frames) - set(frames[:1])
+    while not any(frame.f_code in handlers for frame in frames):
+        last = chain[-1]
+        cause = last.__cause__ or last.__context__
+        if cause is None or cause in chain:
+            return None
+        frames = _frames_of(cause)
+        if last.__cause__ is None and unwound.isdisjoint(frames[:1]):
+            # It was caught outside the call that failed: a caller knows of it, and may be releasing a lock therefore.
+            return None
         chain.append(cause)
-        if any(frame.f_code in handlers for frame, _ in traceback.walk_tb(cause.__traceback__)):
-            return None if any(map(_is_handled_by_a_caller, chain[1:])) else cause
-        cause = cause.__cause__ or cause.__context__
-    return None
+        unwound.update(frames)
+    return chain[-1]
 
 
 def raise_interruption(error: BaseException) -> None:
@@ -36,7 +39,6 @@ def raise_interruption(error: BaseException) -> None:
         raise interruption from None
 
 
-def _is_handled_by_a_caller(error: BaseException) -> bool:
-    """Return whether ``error`` has reached code that is still running, and may be releasing a lock because of it."""
-    running = traceback.walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]
-    return error.__traceback__ is not None and any(frame is error.__traceback__.tb_frame for frame, _ in running)
+def _frames_of(error: BaseException) -> list[FrameType]:
+    """Return the frames of a traceback. The first is the one that caught the error."""
+    return [frame for frame, _ in traceback.walk_tb(error.__traceback__)]

@@ -27,20 +27,24 @@ class OneCallAtATime:
     because the second call would deadlock.
     """
 
-    __slots__ = ("_lock",)
+    __slots__ = ("_is_in_call", "_lock")
 
     def __init__(self) -> None:
-        self._lock: Any = threading.RLock()
+        self._lock = threading.RLock()
+        self._is_in_call = False
 
     def __enter__(self) -> None:
-        if self._lock._is_owned():
+        self._lock.acquire()
+        if self._is_in_call:  # only the thread of that call gets past the reentrant lock
+            self._lock.release()
             raise Misuse(
                 "a signal handler or finalizer cannot use this object now, because it has interrupted "
                 "another call on the same object: use it after that call has returned, or use another object"
             )
-        self._lock.acquire()
+        self._is_in_call = True
 
     def __exit__(self, *exc: object) -> None:
+        self._is_in_call = False
         self._lock.release()
 
 
