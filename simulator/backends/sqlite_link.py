@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from holdfast.contract import LISTEN_S, Deliver, Request
-from holdfast.engines.sqlite.database import FileBusy
+from holdfast.engines.sqlite.file_locks import FileBusy
 from holdfast.engines.sqlite.process import SqliteProcess
 from holdfast.errors import HoldfastError
 from holdfast.model import Turnstile

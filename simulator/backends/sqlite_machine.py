@@ -15,10 +15,9 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from holdfast.engines.sqlite import liveness, signals
-from holdfast.engines.sqlite.database import FileBusy
 from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.engines.sqlite.file import PAGE_BYTES, prepare_tables
-from holdfast.engines.sqlite.forking import NO_FILE
+from holdfast.engines.sqlite.file_locks import NO_FILE, FileBusy
 from holdfast.engines.sqlite.signals import SignalPort
 from holdfast.engines.sqlite.system import OperatingSystem
 from holdfast.errors import OutcomeUnknown, Unavailable
@@ -104,6 +103,9 @@ class Machine:
         for try_again in waiting:
             try_again()
 
+    def has_living_client(self) -> bool:
+        return any(map(self.is_alive, self.lock_files))
+
     def is_alive(self, inbox: str) -> bool:
         """Return whether the lock file of a client is locked, or missing."""
         process = self.lock_files.get(inbox)
@@ -176,7 +178,7 @@ class Connection:
         if machine.writer is not None:
             raise FileBusy("another process is in a transaction")
         if self.file[1] != machine.inode:
-            prepare_tables(db, PATH, machine.boot_id)
+            prepare_tables(db, PATH, machine.boot_id, machine.uptime, machine.has_living_client)
             self.file, machine.opened_in = (1, machine.inode), machine.boots
         fails = machine.disk_errors and machine.random.random() < machine.disk_errors
         stage = machine.random.choice(("in the work", "before the commit", "after the commit")) if fails else None

@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from holdfast.engines.sqlite import file
 from holdfast.engines.sqlite.claims import ClaimsTransaction
 from holdfast.engines.sqlite.listener import SignalListener
 from holdfast.engines.sqlite.turnstile import TurnstileTransaction
+from simulator.backends.sqlite_machine import Machine
 from simulator.faults import Fault
 from simulator.plan import Plan
 from simulator.protocols import plan_of
@@ -77,7 +77,7 @@ def ignores_an_overflow(patch: pytest.MonkeyPatch) -> None:
 
 def ignores_a_reboot(patch: pytest.MonkeyPatch) -> None:
     """Claims of the last boot stay, with their times on a clock that has started anew."""
-    patch.setattr(file, "_clear_after_reboot", lambda *_: None)
+    patch.setattr(Machine, "boot_id", "the only boot")
 
 
 def counts_tokens(patch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ from holdfast.engines.sqlite import clock, database
 from holdfast.engines.sqlite.engine import SqliteEngine, default_path, default_scope, default_url
 from holdfast.engines.sqlite.file import NETWORK, file_system
 from holdfast.errors import Misuse, Unavailable
-from holdfast.model import Claim, State, Turnstile
+from holdfast.model import Claim, ClaimStatus, State, Turnstile
 
 LOCK = Turnstile("lock", "x", 1)
 
@@ -164,20 +164,59 @@ def test_the_file_system_is_the_last_one_mounted_nearest_above() -> None:
     assert not {"ext4", "xfs", "overlay", "tmpfs"} & NETWORK
 
 
+def boot(monkeypatch: pytest.MonkeyPatch, path: Path, boot_id: str, uptime_s: float) -> SqliteEngine:
+    """Return an engine for a process that sees this boot id, and a clock that stands at ``uptime_s``."""
+    monkeypatch.setattr(clock, "boot_id", lambda: boot_id)
+    monkeypatch.setattr(clock, "now", lambda: uptime_s)
+    return SqliteEngine(path / "holdfast.db")
+
+
+def enter_and_close(engine: SqliteEngine, claim_id: str) -> ClaimStatus:
+    """Try to enter a detached claim with a TTL of a minute."""
+    with contextlib.closing(engine.blocking_link()) as link:
+        return link.call(engine.enter(LOCK, Claim(claim_id, 1, 60.0), True), 5.0)
+
+
 def test_after_a_reboot_nobody_of_before_holds_anything_and_tokens_go_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    engine = SqliteEngine(tmp_path / "holdfast.db")
-    link = engine.blocking_link()
-    before = link.call(engine.enter(LOCK, Claim("before", 1, 86400.0), False), 5.0)
-    monkeypatch.setattr(clock, "boot_id", lambda: "another boot")
+    before = enter_and_close(boot(monkeypatch, tmp_path, "one boot", 5000.0), "before")
+    engine = boot(monkeypatch, tmp_path, "another boot", 20.0)
     engine.tokens_us = lambda: 0.0
-    after = engine.blocking_link()
-    status = after.call(engine.enter(LOCK, Claim("after", 1, 1.0), True), 5.0)
+    status = enter_and_close(engine, "after")
     assert status.state is State.ADMITTED
     assert status.token > before.token
-    after.close()
-    link.close()
+
+
+def test_a_reboot_frees_a_lease_that_was_taken_early_and_renewed_for_long(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    enter_and_close(boot(monkeypatch, tmp_path, "one boot", 10.0), "before")
+    engine = boot(monkeypatch, tmp_path, "one boot", 60.0)
+    with contextlib.closing(engine.blocking_link()) as link:
+        (request,) = engine.renew([(LOCK, Claim("before", 1, 60.0))])
+        link.call(request, 5.0)
+    assert enter_and_close(boot(monkeypatch, tmp_path, "another boot", 20.0), "after").state is State.ADMITTED
+
+
+def test_a_detached_lease_runs_out_where_only_the_boot_id_differs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    enter_and_close(boot(monkeypatch, tmp_path, "one container", 100.0), "first")
+    assert enter_and_close(boot(monkeypatch, tmp_path, "another", 159.0), "early").state is State.BUSY
+    assert enter_and_close(boot(monkeypatch, tmp_path, "a third", 161.0), "late").state is State.ADMITTED
+
+
+@pytest.mark.parametrize("uptime_s", [50.0, 110.0])
+def test_a_living_holder_keeps_its_lock_and_the_stored_boot_id_beside_another_boot_id(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, uptime_s: float
+) -> None:
+    engine = boot(monkeypatch, tmp_path, "one container", 100.0)
+    with contextlib.closing(engine.blocking_link()) as link:
+        link.call(engine.enter(LOCK, Claim("first", 1, 60.0, link.inbox), False), 5.0)
+        assert enter_and_close(boot(monkeypatch, tmp_path, "another", uptime_s), "second").state is State.BUSY
+        with contextlib.closing(sqlite3.connect(engine.path)) as connection:
+            assert connection.execute("SELECT boot FROM meta").fetchall() == [("one container",)]
 
 
 def test_nothing_is_left_of_names_and_tombstones_once_their_time_is_over(tmp_path: Path) -> None:
@@ -247,7 +286,7 @@ def test_a_file_that_is_created_just_after_it_was_found_missing_is_read(
     path, open_empty = tmp_path / "locks.db", database.open_empty
 
     def create_meanwhile() -> sqlite3.Connection:
-        database.open_file(path).close()
+        ping(path)
         return open_empty()
 
     def file_in_use(connection: sqlite3.Connection, *_: object) -> str:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError
 from ...model import Turnstile
-from .database import FileBusy
+from .file_locks import FileBusy
 from .links import LongOperation
 from .process import SqliteProcess
 

@@ -38,7 +38,10 @@ else:
 
 @functools.cache
 def boot_id() -> str:
-    """Return an id that changes whenever this machine starts. It is constant except on Linux and macOS."""
+    """Return an id that changes whenever this machine starts. It is constant except on Linux and macOS.
+
+    Some containers have an id of their own, so another id does not prove a reboot.
+    """
     if sys.platform == "linux":
         try:
             return BOOT_ID.read_text().strip()

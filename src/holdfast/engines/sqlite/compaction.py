@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 from ..._util.clock import monotonic
+from .file_locks import CHECKPOINT, TRANSACTION, FileBusy, FileLocks, while_busy
 
 FREE_BYTES = 1 << 20
 """A file is shrunk only if it has at least this many unused bytes."""
@@ -24,8 +25,14 @@ def compact(path: Path) -> None:
 
     If the file is busy, or much of it is in use, it keeps its size, and the unused part is filled again later.
     """
-    with contextlib.closing(sqlite3.connect(path, timeout=BUSY_S, isolation_level=None)) as connection:
-        shrink(connection)
+    with contextlib.suppress(FileBusy), contextlib.ExitStack() as stack:
+        locks = FileLocks.on(path)
+        # In this order, no transaction has to wait for another process's checkpoint.
+        for byte in (CHECKPOINT, TRANSACTION):
+            stack.callback(locks.release, byte, stack)
+            while_busy(lambda _: locks.take(byte, stack), BUSY_S)  # noqa: B023
+        with contextlib.closing(sqlite3.connect(path, timeout=BUSY_S, isolation_level=None)) as connection:
+            shrink(connection)
 
 
 def shrink(connection: sqlite3.Connection) -> None:

@@ -9,25 +9,21 @@ each other in SQLite's busy handler, which sleeps.
 from __future__ import annotations
 
 import contextlib
+import os
 import sqlite3
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
 from ..._util import exits
-from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from .file import is_missing, open_empty, open_file
-from .forking import NO_FILE, ProcessConnection, file_at
+from .file import LOG_BYTES, create_file, is_missing, open_empty, open_file
+from .file_locks import CHECKPOINT, NO_FILE, TRANSACTION, FileBusy, file_at, while_busy
+from .forking import ProcessConnection
 
 T = TypeVar("T")
-
-MIN_PAUSE_S = 0.00003
-MAX_PAUSE_S = 0.002
-"""The longest pause between two attempts to lock a busy file."""
 
 FILE_CHECK_S = 1.0
 """How often to check whether the open file has been deleted or replaced."""
@@ -36,16 +32,12 @@ CHECKPOINT_EVERY = 200
 """A process runs a checkpoint after this many transactions, to copy SQLite's write-ahead log into the database file. A
 transaction adds about five pages to that log.
 
-SQLite's automatic checkpoints stay on, with a higher threshold. They cover processes that run
-fewer transactions than this.
+If the log outgrows `LOG_BYTES` all the same, as with processes that run fewer transactions, each transaction is
+followed by a checkpoint, and waits for it.
 """
 
 MAX_ATTEMPTS = 20
 """The most attempts for a transaction that signal handlers or finalizers keep interrupting."""
-
-
-class FileBusy(Unavailable):
-    """Raised if another transaction on the SQLite file did not end in time."""
 
 
 class SqliteFile(ProcessConnection):
@@ -87,24 +79,23 @@ class SqliteFile(ProcessConnection):
         Raises `FileBusy` if the database stays locked for ``timeout_s`` seconds. The keyword argument ``wait=False``
         makes it raise at once. Raises `OutcomeUnknown` if the commit failed.
         """
-        until = monotonic() + timeout_s
-        pause_s = MIN_PAUSE_S
-        left_s = timeout_s if wait else 0.0
-        while True:
-            try:
-                result = self._run_locked(work, left_s)
-                break
-            except FileBusy:
-                left_s = until - monotonic()
-                if not wait or left_s <= 0:
-                    raise
-            time.sleep(min(left_s, pause_s * (0.5 + chance.random())))
-            pause_s = min(MAX_PAUSE_S, pause_s * 1.5)
-        if self._commits >= CHECKPOINT_EVERY:
+        result = while_busy(lambda left_s: self._run_locked(work, left_s), timeout_s if wait else 0.0)
+        is_overdue = self._log_bytes() > LOG_BYTES
+        if is_overdue or self._commits >= CHECKPOINT_EVERY:
             self._commits = 0
+            # Always in a thread, where no interruption can leave `CHECKPOINT` locked.
+            checkpoint = threading.Thread(target=self._checkpoint, name="holdfast-checkpoint", daemon=True)
             with contextlib.suppress(RuntimeError):  # no thread can be started while the interpreter shuts down
-                threading.Thread(target=self._checkpoint, name="holdfast-checkpoint", daemon=True).start()
+                checkpoint.start()
+                if is_overdue:
+                    checkpoint.join()
         return result
+
+    def _log_bytes(self) -> int:
+        try:
+            return os.stat(self._log_path).st_size
+        except OSError:
+            return 0
 
     def _run_locked(self, work: Callable[[sqlite3.Connection], T], wait_s: float) -> T:
         lock = self._lock
@@ -129,7 +120,7 @@ class SqliteFile(ProcessConnection):
             self._roll_back_interrupted()
             return self._transact(work)
         finally:
-            self._roll_back_unfinished()
+            self._end_transaction()
 
     def _roll_back_interrupted(self) -> None:
         """Roll back the transaction that a signal handler has interrupted, if any, because SQLite allows only one
@@ -149,12 +140,8 @@ class SqliteFile(ProcessConnection):
     def _unlock(self) -> None:
         """Roll back an unfinished transaction, and let other threads begin theirs."""
         if self._lock._is_owned():
-            self._roll_back_unfinished()
+            self._end_transaction()
             self._lock.release()
-
-    def _roll_back_unfinished(self) -> None:
-        if self._connection is not None and self._connection.in_transaction:
-            self._roll_back(self._connection)
 
     def _transact(self, work: Callable[[sqlite3.Connection], T]) -> T:
         for _ in range(MAX_ATTEMPTS):
@@ -163,7 +150,12 @@ class SqliteFile(ProcessConnection):
                 if connection is None or monotonic() >= self._check_at:
                     connection = self._current()
                 execute = connection.execute
+                self._locks.take(TRANSACTION, self)
                 execute("BEGIN IMMEDIATE")
+                if not self._locks.is_held(TRANSACTION, self):
+                    # A signal handler has run a transaction between those two lines, and released the lock.
+                    execute("ROLLBACK")
+                    continue
                 result = work(connection)
                 committing = True
                 execute("COMMIT")
@@ -186,18 +178,16 @@ class SqliteFile(ProcessConnection):
     def _checkpoint(self) -> None:
         """Copy the write-ahead log into the file. This blocks on disk writes, so it runs in a background thread."""
         if self._checkpointing.acquire(blocking=False):
+            locks = self._locks
             try:
-                existing = self.path.as_uri() + "?mode=rw"
-                with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(existing, uri=True)) as own:
-                    own.execute("PRAGMA wal_checkpoint(PASSIVE)")
+                with contextlib.suppress(FileBusy):
+                    locks.take(CHECKPOINT, self)
+                    if self._connection is not None:  # else `locks` may be the empty ones of a closed file
+                        self._run_apart("PRAGMA wal_checkpoint(PASSIVE)")
             finally:
+                locks.release(CHECKPOINT, self)
+                del locks  # `_close_file` relies on having the last reference
                 self._checkpointing.release()
-
-    def _roll_back(self, connection: sqlite3.Connection) -> None:
-        try:
-            connection.execute("ROLLBACK")
-        except sqlite3.Error:
-            self._drop_connection()
 
     def _current(self) -> sqlite3.Connection:
         """Return the open connection to the SQLite file. Open a new one if the file was deleted or replaced."""
@@ -207,6 +197,8 @@ class SqliteFile(ProcessConnection):
         # An ending process does not create anew what its exit handlers have deleted.
         if self._connection is not None and file_at(self.path) != self.file and not exits.has_begun:
             former, self._connection = self._connection, None
+            # The new file may have inherited the old one's index, which SQLite rebuilds only if nobody has it locked.
+            self._locks.close()
         try:
             return self._connection or self._open()
         finally:
@@ -217,7 +209,7 @@ class SqliteFile(ProcessConnection):
 
     def _open(self) -> sqlite3.Connection:
         if self._creates or not is_missing(self.path):
-            connection, self.file = self._connect(open_file), file_at(self.path)
+            connection, self.file = self._connect(create_file, open_file), file_at(self.path)
         else:
             connection, self.file = open_empty(), NO_FILE
         if self._connection is not None:  # a signal handler has already opened another connection
@@ -252,6 +244,6 @@ class SqliteFile(ProcessConnection):
         if self._lock.acquire(timeout=timeout_s):
             try:
                 self._roll_back_interrupted()
-                self._drop_connection()
+                self._close_file()
             finally:
                 self._lock.release()

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import sqlite3
 import stat
 import sys
+from collections.abc import Callable, Generator
 from pathlib import Path
 
 from ..._util.private_files import give_to_owner, make_file, make_folder
 from ...contract import LAYOUT
 from ...errors import Misuse, Unsupported, other_layout
 from . import clock
+from .liveness import LivenessChecks, clients
 
 APPLICATION_ID = 0x486F6C64  # SQLite's `application_id` marks a file as holdfast's. The value is "Hold" in ASCII.
 
@@ -72,8 +75,8 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 ) WITHOUT ROWID;
 """
 
-# The capacity of each waiter of a semaphore, and when a waiter was admitted. Separate tables keep the file compatible
-# with older releases, for which the trigger works too.
+# The capacity of each waiter of a semaphore, when a waiter was admitted, and when the last lease was renewed. Separate
+# tables keep the file compatible with older releases, for which the trigger works too.
 ADDITIONS = (
     """
 CREATE TABLE IF NOT EXISTS size (
@@ -83,6 +86,7 @@ CREATE TABLE IF NOT EXISTS size (
 """,
     "CREATE TABLE IF NOT EXISTS admission (token INTEGER PRIMARY KEY, at REAL NOT NULL)",
     "CREATE TRIGGER IF NOT EXISTS gone AFTER DELETE ON claim BEGIN DELETE FROM admission WHERE token = old.token; END",
+    "CREATE TABLE IF NOT EXISTS last_renewal (one INTEGER PRIMARY KEY, at REAL NOT NULL)",
 )
 
 
@@ -93,6 +97,9 @@ Small pages mean less to write. A lock operation changes only a few bytes in abo
 always writes whole pages.
 """
 
+LOG_BYTES = 1 << 23
+"""The size to which a longer write-ahead log is cut back when SQLite starts it anew."""
+
 
 def live_folder(path: Path) -> Path:
     """Return the folder, next to the SQLite file, in which the processes that use the file keep
@@ -101,8 +108,8 @@ def live_folder(path: Path) -> Path:
     return path.with_name(path.name + "-live")
 
 
-def open_file(path: Path) -> sqlite3.Connection:
-    """Open the SQLite file at ``path``, and return the connection. Create the file and its tables if they are missing.
+def create_file(path: Path) -> None:
+    """Create the SQLite file at ``path`` in WAL mode, unless it exists.
 
     Raise `Misuse` or `Unsupported` if the file cannot be used, or sqlite3.Error.
     """
@@ -125,19 +132,29 @@ def open_file(path: Path) -> sqlite3.Connection:
         raise Misuse(
             f"the SQLite file {path} cannot be created: {error.strerror}; name another file (sqlite:///path)"
         ) from error
-    connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
-    try:
-        if _pragma(connection, "application_id") != APPLICATION_ID:
-            _refuse_foreign(connection, path)
-            connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
+    use_log(path, APPLICATION_ID, PAGE_BYTES)
+
+
+def use_log(path: Path, application_id: int, page_bytes: int) -> None:
+    """Put a file into WAL mode. Raises `Misuse`, and changes nothing, if it has the tables of another application."""
+    with contextlib.closing(sqlite3.connect(path, timeout=0, isolation_level=None)) as connection:
+        _refuse_foreign(connection, path, application_id)
+        connection.execute(f"PRAGMA page_size = {page_bytes}")
         if connection.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
             raise Unsupported(f"SQLite cannot keep a write-ahead log beside {path}: use a file on a local disk")
-        prepare_tables(connection, path, clock.boot_id())
+
+
+def open_file(path: Path) -> sqlite3.Connection:
+    """Return a connection to a file that `create_file` has accepted. Raises `Misuse` or sqlite3.Error."""
+    connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+    try:
         connection.execute("PRAGMA synchronous = NORMAL")
-        # `SqliteFile` checkpoints the write-ahead log itself, so let SQLite do so automatically
-        # only if the log grows large.
-        connection.execute("PRAGMA wal_autocheckpoint = 4000")
-        connection.execute("PRAGMA journal_size_limit = 8388608")
+        # `SqliteFile` runs all checkpoints itself, because SQLite's would not lock `CHECKPOINT`.
+        connection.execute("PRAGMA wal_autocheckpoint = 0")
+        connection.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
+        folder = live_folder(path)
+        is_alive = LivenessChecks(folder).is_alive
+        prepare_tables(connection, path, clock.boot_id(), clock.now, lambda: any(map(is_alive, clients(folder))))
         _make_live_folder(path)
     except BaseException:
         connection.close()
@@ -145,19 +162,48 @@ def open_file(path: Path) -> sqlite3.Connection:
     return connection
 
 
-def prepare_tables(connection: sqlite3.Connection, path: Path, boot: str) -> None:
-    """Create the tables if they are missing, and delete the claims that are older than the boot with the id ``boot``.
+def prepare_tables(
+    connection: sqlite3.Connection, path: Path, boot: str, now: Callable[[], float], is_in_use: Callable[[], bool]
+) -> None:
+    """Create the tables if they are missing, and delete all claims if the machine has certainly restarted.
 
-    Raises `Misuse` if the file has another layout.
+    ``is_in_use`` returns whether any client of the file is alive. Raises `Misuse` if the file has another layout.
     """
-    if _pragma(connection, "application_id") != APPLICATION_ID:
-        _create(connection, boot)
-    layout = _pragma(connection, "user_version")
-    if layout != LAYOUT:
-        raise other_layout(str(path), layout, LAYOUT)
-    for addition in ADDITIONS:
-        connection.execute(addition)
-    _clear_after_reboot(connection, boot)
+    with first_transaction(connection, path, SCHEMA, APPLICATION_ID, LAYOUT):
+        for addition in ADDITIONS:
+            connection.execute(addition)
+        stored = connection.execute("SELECT boot FROM meta").fetchone()
+        if stored is None:
+            connection.execute("INSERT INTO meta VALUES (?, 0)", (boot,))
+        # Another boot id proves nothing by itself, since containers may each have their own. While a client lives, the
+        # stored id stays too: an older release deletes all claims when it finds an id that is not its own.
+        elif stored[0] != boot and not is_in_use():
+            # Only a reboot sets the clock back. Otherwise detached claims may still be relied on, so they stay. None
+            # has more than its TTL left, because the clock is past its last renewal.
+            later = "SELECT 1 FROM claim WHERE since > ?1 UNION ALL SELECT 1 FROM last_renewal WHERE at > ?1"
+            if connection.execute(later, (now(),)).fetchall():
+                for table in ("claim", "turnstile", "tombstone", "watch", "size", "last_renewal"):
+                    connection.execute(f"DELETE FROM {table}")
+            connection.execute("UPDATE meta SET boot = ?", (boot,))
+
+
+@contextlib.contextmanager
+def first_transaction(
+    connection: sqlite3.Connection, path: Path, schema: str, application_id: int, layout: int
+) -> Generator[None]:
+    """Run the block in a transaction that first creates missing tables. Raises `Misuse` for another layout."""
+    with connection:
+        connection.execute("BEGIN IMMEDIATE")
+        if _pragma(connection, "application_id") != application_id:
+            # Since `use_log` found the file empty, another process may have taken it for another purpose.
+            _refuse_foreign(connection, path, application_id)
+            for statement in schema.split(";\n"):
+                connection.execute(statement)
+            connection.execute(f"PRAGMA user_version = {layout}")
+            connection.execute(f"PRAGMA application_id = {application_id}")
+        if (found := _pragma(connection, "user_version")) != layout:
+            raise other_layout(str(path), found, layout)
+        yield
 
 
 def is_missing(path: Path) -> bool:
@@ -176,9 +222,7 @@ def is_missing(path: Path) -> bool:
 def open_empty() -> sqlite3.Connection:
     """Return a connection to an empty database in memory, which stands in for a file that is missing."""
     connection = sqlite3.connect(":memory:", timeout=0, isolation_level=None, check_same_thread=False)
-    _create(connection, clock.boot_id())
-    for addition in ADDITIONS:
-        connection.execute(addition)
+    prepare_tables(connection, Path(":memory:"), clock.boot_id(), clock.now, lambda: False)
     return connection
 
 
@@ -187,43 +231,11 @@ def _pragma(connection: sqlite3.Connection, name: str) -> int:
     return value
 
 
-def _refuse_foreign(connection: sqlite3.Connection, path: Path) -> None:
-    """Raise `Misuse` if a SQLite file has the tables of another program."""
-    tables = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
-    if (tables or _pragma(connection, "user_version")) and _pragma(connection, "application_id") != APPLICATION_ID:
-        raise Misuse(f"{path} is a SQLite file of another program: give holdfast a separate file")
-
-
-def _create(connection: sqlite3.Connection, boot: str) -> None:
-    """Create the tables in a new SQLite file, unless another process has just done so."""
-    connection.execute("BEGIN IMMEDIATE")
-    try:
-        if _pragma(connection, "application_id") != APPLICATION_ID:
-            for statement in SCHEMA.split(";\n"):
-                connection.execute(statement)
-            connection.execute("INSERT INTO meta VALUES (?, 0)", (boot,))
-            connection.execute(f"PRAGMA user_version = {LAYOUT}")
-            connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-        connection.execute("COMMIT")
-    finally:
-        if connection.in_transaction:
-            connection.execute("ROLLBACK")
-
-
-def _clear_after_reboot(connection: sqlite3.Connection, boot: str) -> None:
-    """Delete all claims if this machine has restarted, because their processes have ended."""
-    if connection.execute("SELECT boot FROM meta").fetchone()[0] == boot:
-        return
-    connection.execute("BEGIN IMMEDIATE")
-    try:
-        if connection.execute("SELECT boot FROM meta").fetchone()[0] != boot:
-            for table in ("claim", "turnstile", "tombstone", "watch", "size"):
-                connection.execute(f"DELETE FROM {table}")
-            connection.execute("UPDATE meta SET boot = ?", (boot,))
-        connection.execute("COMMIT")
-    finally:
-        if connection.in_transaction:
-            connection.execute("ROLLBACK")
+def _refuse_foreign(connection: sqlite3.Connection, path: Path, application_id: int) -> None:
+    # The id is read last, since another process may create the tables and set it meanwhile.
+    is_used = _pragma(connection, "user_version") or connection.execute("SELECT 1 FROM sqlite_master").fetchall()
+    if is_used and _pragma(connection, "application_id") != application_id:
+        raise Misuse(f"{path} is a SQLite file of another program, or has another purpose: name a separate file")
 
 
 def file_mode(path: Path) -> int:

@@ -1,4 +1,4 @@
-"""Keeps a forked child from using its parent's SQLite connections.
+"""Opens and closes a SQLite connection with its `FileLocks`, and keeps a forked child from using its parent's.
 
 SQLite records for the whole process which files it has locked. A child inherits that record but not the locks, and a
 new connection would rely on it, and could corrupt the file. So the child must have closed every inherited connection to
@@ -7,6 +7,7 @@ a file before it opens one. Where it is possible, the parent closes them before 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sqlite3
 import threading
@@ -17,21 +18,10 @@ from typing import Any
 
 from ..._util import descriptors, forks
 from ...errors import Misuse
+from .file_locks import NO_FILE, TRANSACTION, FileLocks, file_at
 
 FORK_S = 1.0
 """How long a fork waits for another thread's transaction to end."""
-
-NO_FILE = (0, 0)
-"""The placeholder for the pair ``(device, inode)`` when a file does not exist."""
-
-
-def file_at(path: Path | str) -> tuple[int, int]:
-    """Return the device and the inode number of a file, or `NO_FILE`."""
-    try:
-        found = os.stat(path)
-    except OSError:
-        return NO_FILE
-    return found.st_dev, found.st_ino
 
 
 class ProcessConnection:
@@ -43,6 +33,8 @@ class ProcessConnection:
         self._connection: sqlite3.Connection | None = None
         self._closed = False
         self._log = NO_FILE
+        self._log_path = ""
+        self._locks = FileLocks(path)
         self._new_mutexes()
         _files[id(self)] = self
 
@@ -52,23 +44,70 @@ class ProcessConnection:
         self._lock: Any = threading.RLock()
         self._checkpointing = threading.Lock()
 
-    def _connect(self, connect: Callable[[Path], sqlite3.Connection]) -> sqlite3.Connection:
-        """Return ``connect(path)``. Raises `Misuse` if this process could not close an inherited connection."""
+    def _connect(
+        self, create: Callable[[Path], None], connect: Callable[[Path], sqlite3.Connection]
+    ) -> sqlite3.Connection:
+        """Have ``create(path)`` put the file into WAL mode, and return ``connect(path)``, which must have read it.
+
+        Raises `FileBusy`, or `Misuse` if this process could not close an inherited connection.
+        """
         descriptors.check()
-        if _unusable and (why := _unusable.get(os.path.realpath(self.path))):
+        real_path = os.path.realpath(self.path)
+        if why := _unusable.get(real_path):
             raise Misuse(why)
-        connection = connect(self.path)
-        self._log = self._log_at_path()
+        # The locks come after `create`, since they would block the change to WAL mode. They come before `connect`,
+        # or another process could delete the log that it has opened.
+        create(self.path)
+        locks = FileLocks.on(self.path)
+        with contextlib.ExitStack() as on_failure:
+            try:
+                locks.take(TRANSACTION, self)
+                connection = connect(self.path)
+                on_failure.callback(connection.close)
+                locks.keep_index()
+            finally:
+                locks.release(TRANSACTION, self)
+            on_failure.pop_all()
+        self._locks, self._log_path = locks, f"{real_path}-wal"
+        self._log = file_at(self._log_path)
         descriptors.watch(self, ProcessConnection._let_go)
         return connection
 
-    def _log_at_path(self) -> tuple[int, int]:
-        return file_at(f"{os.path.realpath(self.path)}-wal")
+    def _end_transaction(self) -> None:
+        """Roll back what was not committed, and let others begin."""
+        try:
+            if self._connection is not None and self._connection.in_transaction:
+                self._connection.execute("ROLLBACK")
+        except sqlite3.Error:
+            self._drop_connection()
+        finally:
+            self._locks.release(TRANSACTION, self)
 
     def _drop_connection(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+        self._locks.release(TRANSACTION, self)
+        self._locks = FileLocks(self.path)
+
+    def _close_file(self) -> None:
+        """Close the connection. If no other one is left, have SQLite move the log into the file, and delete it."""
+        # A checkpoint keeps the file open, so let it end.
+        if self._checkpointing.acquire(timeout=FORK_S):
+            self._checkpointing.release()
+        self._drop_connection()
+        # Our own locks kept that connection from deleting the log, so another one has to come and go.
+        if file_at(self._log_path) == self._log != NO_FILE and os.path.realpath(self.path) not in _unusable:
+            self._run_apart("PRAGMA user_version")
+
+    def _run_apart(self, statement: str) -> None:
+        """Run ``statement`` on a connection of its own, if the file exists. Errors are ignored."""
+        existing = f"{self.path.absolute().as_uri()}?mode=rw"
+        with (
+            contextlib.suppress(sqlite3.Error),
+            contextlib.closing(sqlite3.connect(existing, timeout=0, uri=True)) as own,
+        ):
+            own.execute(statement)
 
     def _take_mutexes(self, timeout_s: float) -> bool:
         """Wait until nobody uses the file, and keep it so. Return False if that takes too long."""
@@ -97,7 +136,7 @@ class ProcessConnection:
                 f"this process was forked in the middle of a transaction on {self.path} and cannot use the file: start "
                 "processes with the method 'spawn', or fork while no call to holdfast is running"
             )
-        elif self._connection is not None and self._log_at_path() not in (self._log, NO_FILE):
+        elif self._connection is not None and file_at(self._log_path) not in (self._log, NO_FILE):
             # Closing may delete the write-ahead log, which is no longer the one that this connection knows.
             self._leak(
                 f"this process was forked by C code while its parent had {self.path} open, and cannot use the file: "

@@ -9,12 +9,14 @@ from pathlib import Path
 
 from ..._util.clock import wall
 from ..._util.private_files import make_file, make_folder
-from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
-from .file import refuse_network
+from ...errors import HoldfastError, OutcomeUnknown, Unavailable
+from .file import first_transaction, refuse_network, use_log
+from .file_locks import TRANSACTION, FileBusy, while_busy
 from .forking import ProcessConnection
 
 APPLICATION_ID = 0x486F6C4E  # "HolN" in ASCII
 LAYOUT = 1
+PAGE_BYTES = 4096
 BUSY_S = 2.0
 """How long a transaction waits for the transactions of other processes."""
 
@@ -62,32 +64,40 @@ class SqliteKeyValues(ProcessConnection):
                 raise Unavailable(
                     f"the SQLite file {self.path} was closed by this client; create a new client to use it again"
                 )
-            with self._errors_as(Unavailable):
-                connection = self._open()
-                connection.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
             try:
+                while_busy(lambda _: self._begin(writes), BUSY_S)
                 with self._errors_as(Unavailable):
                     yield
-            except BaseException:
-                with contextlib.suppress(sqlite3.Error):
-                    connection.rollback()
-                raise
-            with self._errors_as(OutcomeUnknown):
-                connection.commit()
+                with self._errors_as(OutcomeUnknown):
+                    self._connected.commit()
+            finally:
+                self._end_transaction()
+
+    def _begin(self, writes: bool) -> None:
+        with self._errors_as(Unavailable):
+            if self._connection is None:
+                self._connection = self._connect(_create_file, _open_file)
+            # A reader takes it too: without its POSIX lock, a checkpoint could change the pages that it reads.
+            self._locks.take(TRANSACTION, self)
+            self._connection.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
 
     @contextlib.contextmanager
     def _errors_as(self, kind: type[HoldfastError]) -> Generator[None]:
         try:
             yield
         except sqlite3.Error as error:
+            if kind is Unavailable and getattr(error, "sqlite_errorname", "").startswith("SQLITE_BUSY"):
+                kind = FileBusy
             raise kind(f"SQLite failed on {self.path}: {error}") from error
+        except FileBusy:  # it is an OSError too
+            raise
         except OSError as error:
             raise kind(f"the SQLite file {self.path} cannot be used: {error.strerror or error}") from error
 
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            self._drop_connection()
+            self._close_file()
 
     def get(self, space: str, key: bytes) -> bytes | None:
         """Return the value of ``key``, or None if it is missing or has expired."""
@@ -144,48 +154,21 @@ class SqliteKeyValues(ProcessConnection):
         assert self._connection is not None
         return self._connection
 
-    def _open(self) -> sqlite3.Connection:
-        if self._connection is None:
-            self._connection = self._connect(_open_file)
-        return self._connection
 
-
-def _open_file(path: Path) -> sqlite3.Connection:
-    """Open a SQLite file for keys and values, and return the connection. Create the file if it is missing.
-
-    Raise `Misuse` or `Unsupported` if the file cannot be used, or sqlite3.Error or OSError.
-    """
+def _create_file(path: Path) -> None:
     refuse_network(path)
     make_folder(path.parent)
     make_file(path)
+    use_log(path, APPLICATION_ID, PAGE_BYTES)
+
+
+def _open_file(path: Path) -> sqlite3.Connection:
     connection = sqlite3.connect(path, timeout=BUSY_S, isolation_level=None, check_same_thread=False)
     try:
-        connection.execute("BEGIN IMMEDIATE")
-        if not _pragma(connection, "application_id"):
-            if connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
-                raise Misuse(f"{path} is another program's database: put the path of another file in the sqlite:// URL")
-            for statement in SCHEMA.strip().split(";\n"):
-                connection.execute(statement)
-            connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-            connection.execute(f"PRAGMA user_version = {LAYOUT}")
-        connection.execute("COMMIT")
-        if _pragma(connection, "application_id") != APPLICATION_ID:
-            raise Misuse(
-                f"{path} is a SQLite database, but was not created as a node of a holdfast key-value store: use "
-                "another file"
-            )
-        if (layout := _pragma(connection, "user_version")) != LAYOUT:
-            raise other_layout(str(path), layout, LAYOUT)
-        if connection.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
-            raise Unsupported(f"SQLite cannot keep a write-ahead log beside {path}: use a file on a local disk")
         # With the value FULL, data survives a power failure.
         connection.execute("PRAGMA synchronous = FULL")
-        _pragma(connection, "user_version")  # the first read opens the write-ahead log
+        with first_transaction(connection, path, SCHEMA, APPLICATION_ID, LAYOUT):
+            return connection
     except BaseException:
         connection.close()
         raise
-    return connection
-
-
-def _pragma(connection: sqlite3.Connection, name: str) -> int:
-    return connection.execute(f"PRAGMA {name}").fetchone()[0]  # type: ignore[no-any-return]

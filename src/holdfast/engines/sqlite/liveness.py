@@ -98,14 +98,14 @@ class LivenessLock:
             os.close(fd)
 
 
-class _OpenLockFile:
-    """Another process's lock file, which stays open until this object is garbage-collected."""
+class OpenFile:
+    """A file that stays open until this object is garbage-collected."""
 
     __slots__ = ("__weakref__", "fd")
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, flags: int = os.O_RDONLY) -> None:
         self.fd = -1
-        self.fd = os.open(path, os.O_RDONLY)
+        self.fd = os.open(path, flags)
         descriptors.watch(self, _let_go)
 
     def __del__(self) -> None:
@@ -113,7 +113,7 @@ class _OpenLockFile:
             os.close(self.fd)
 
 
-def _let_go(file: LivenessLock | _OpenLockFile) -> None:
+def _let_go(file: LivenessLock | OpenFile) -> None:
     file.fd = -1
 
 
@@ -122,7 +122,7 @@ class LivenessChecks:
 
     def __init__(self, folder: Path) -> None:
         self._folder = str(folder)
-        self._opened: dict[str, _OpenLockFile] = {}
+        self._opened: dict[str, OpenFile] = {}
 
     def is_alive(self, inbox: str) -> bool:
         """Return whether the client ``inbox`` is alive. If in doubt, return True."""
@@ -132,7 +132,7 @@ class LivenessChecks:
         # The process may have created its file anew since we opened it.
         self._opened.pop(inbox, None)
         try:
-            opened = _OpenLockFile(f"{self._folder}/{inbox}{SUFFIX}")
+            opened = OpenFile(f"{self._folder}/{inbox}{SUFFIX}")
         except OSError:
             # Without a lock file there is no way to tell, so its claims end only when their leases expire.
             return True

@@ -16,7 +16,7 @@ from ...contract import Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Signal, Turnstile
 from .claims import ATTACHED
-from .forking import NO_FILE
+from .file_locks import NO_FILE
 from .listener import MISSED, SignalListener
 from .signals import SignalPort
 from .system import Liveness, OperatingSystem

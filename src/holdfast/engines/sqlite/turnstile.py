@@ -101,6 +101,8 @@ class TurnstileTransaction(ClaimsTransaction):
         return True
 
     def renew(self, items: Iterable[tuple[Turnstile, Claim]]) -> dict[str, ClaimStatus]:
+        # By this time, `prepare_tables` notices a reboot that would leave an old claim far more than its TTL.
+        self.db.execute("INSERT OR REPLACE INTO last_renewal VALUES (1, ?)", (self.now,))
         return {claim.id: self._renew(self.prefix + turnstile.address, claim) for turnstile, claim in items}
 
     def look(self, turnstile: Turnstile) -> Snapshot:
