@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+import holdfast
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from tests.support import ROOT
@@ -183,6 +184,26 @@ def test_a_run_within_a_run_of_the_same_lock_does_not_wait_for_itself(on_sqlite:
     assert done.code == 2
     assert "lock:x is held by an outer `holdfast run`" in done.complaint
     assert on_sqlite.run("run", "y", "--", *within).code == 0
+
+
+@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux says who started whom")
+@pytest.mark.parametrize(
+    ("chain", "code"),
+    [("x, y, x", 2), ("x -s, y, x", 2), ("x, x -s", 2), ("x -n 2, x -n 2, x -n 2", 2), ("x -s, y, x -s", 0)],
+)
+def test_a_run_is_refused_if_any_enclosing_runs_leave_it_no_room(on_sqlite: Commands, chain: str, code: int) -> None:
+    forgetful = ("env", "-u", "HOLDFAST_NAME", "-u", "HOLDFAST_TOKEN", "-u", "HOLDFAST_MARKS", *PROGRAM)
+    words = [word for run in chain.split(", ") for word in (*forgetful, "run", *run.split(), "--")]
+    done = on_sqlite.run(*words[len(forgetful) :], "true")
+    assert done.code == code
+    assert ("lock:x is held by an outer `holdfast run`" in done.err) == bool(code)
+
+
+def test_a_run_waits_for_a_program_that_holds_the_lock_and_has_started_it(on_sqlite: Commands, sqlite_url: str) -> None:
+    with holdfast.connect(sqlite_url) as hf, hf.lock("x"):
+        inner = on_sqlite.start("run", "x", "--", "true")
+        eventually(lambda: on_sqlite.waiting("x") == 1)
+    assert on_sqlite.ended(inner).code == 0
 
 
 @pytest.mark.parametrize(("cmd", "code"), [("no-such-command", 127), ("./data", 126), (".", 126)])

@@ -130,7 +130,12 @@ def only_looks(options: Options) -> bool:
     help="Pass up to N items to each run of CMD.",
 )
 @click.option(
-    "--replace", "-I", "placeholder", metavar="STR", help="Replace STR in CMD by the item, and leave {} as it is."
+    "--replace",
+    "-I",
+    "placeholder",
+    type=click.UNPROCESSED,  # it must stay decoded as the words of CMD are
+    metavar="STR",
+    help="Replace STR in CMD by the item, and leave {} as it is.",
 )
 @click.option(
     "--partitions",

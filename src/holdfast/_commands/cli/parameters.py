@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import re
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -11,6 +12,7 @@ import click
 
 from ..._util.secret_url import SecretUrl
 from ...errors import Misuse
+from ..processes.environment import as_name
 
 if TYPE_CHECKING:
     from click import ParamType as ParamType
@@ -25,6 +27,15 @@ else:
 
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+
+class TextType(ParamType[str]):
+    """Text that means the same in every locale. `Verb` gives this type to all parameters that are plain strings."""
+
+    name = "text"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return as_name(value)
 
 
 class UrlType(ParamType[SecretUrl]):
@@ -159,7 +170,16 @@ class FileName(ParamType[str]):
         return [CompletionItem(incomplete, type="file")]
 
 
+class FileOrNames(FileName):
+    """A nodes file, or the names of nodes."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return value if os.path.exists(value) else as_name(value)
+
+
 FILE = FileName()
+
+NODES = FileOrNames()
 
 CMD = FileName()
 """The type of a program and its arguments."""

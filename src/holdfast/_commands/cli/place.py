@@ -16,7 +16,7 @@ from ...placement.base import Placement
 from ...placement.nodes_file import load
 from .keys import check_separators, for_output, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import FILE, list_option
+from .parameters import NODES, list_option
 from .pictures import save_svg, svg_option
 from .share_table import show_shares
 from .streams import has_input
@@ -60,7 +60,7 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
     "given",
     required=True,
     multiple=True,
-    type=FILE,
+    type=NODES,
     metavar="FILE|a,b,c",
     help=(
         "Distribute the keys from stdin over these nodes. Give a comma-separated list of names, or a file "

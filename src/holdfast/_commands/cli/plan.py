@@ -19,7 +19,7 @@ from ...placement.nodes_file import load
 from ...placement.plan import KeyStep, Step
 from .keys import check_separators, for_output, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import FILE
+from .parameters import NODES
 from .pictures import save_svg, svg_option
 from .share_table import show_moves
 from .streams import has_input
@@ -53,14 +53,14 @@ Plan.from_dict(…).apply(…).
 @click.option(
     "--before",
     required=True,
-    type=FILE,
+    type=NODES,
     metavar="FILE|a,b,c",
     help="The nodes before the change: a file that lists them, or comma-separated names.",
 )
 @click.option(
     "--after",
     required=True,
-    type=FILE,
+    type=NODES,
     metavar="FILE|a,b,c",
     help="The nodes after the change: a file that lists them, or comma-separated names.",
 )

@@ -15,6 +15,7 @@ from ...engines import read_url
 from ...errors import Misuse
 from ...placement.nodes_file import describe
 from ...store.data.map import Server, StoreMap, address
+from ..processes.environment import as_name
 from .parameters import FILE, ParamType
 
 NODE_FORM = "[NAME=]URL[,weight=W][,zone=Z]"
@@ -44,7 +45,7 @@ class NodeType(ParamType[tuple[str, Server]]):
         except ValueError:
             self.fail("the 'weight' after a node's URL must be a number, as in 'redis://host,weight=2'", param, ctx)
         try:
-            return _node(url, weight, settings.get("zone"))
+            return _node(url, weight, settings.get("zone"), as_name)
         except Misuse as wrong:
             self.fail(str(wrong), param, ctx)
 
@@ -67,16 +68,16 @@ def nodes_in_file(path: str) -> Nodes:
     return tuple(nodes)
 
 
-def _node(text: str, weight: float, zone: str | None) -> tuple[str, Server]:
+def _node(text: str, weight: float, zone: str | None, decode: Callable[[str], str] = str) -> tuple[str, Server]:
     """Parse a command-line argument of the form [NAME=]URL, and return the node's name and its `Server`.
 
-    Raises `Misuse` if the URL is not valid.
+    ``decode`` is applied to the name and the zone. Raises `Misuse` if the URL is not valid.
     """
     name, equals, url = text.partition("=")
     named = equals and "://" not in name
     found = read_url(url if named else text)
     place = ":".join(address(found))
-    return name if named else place, Server(found, weight, zone)
+    return decode(name) if named else place, Server(found, weight, zone and decode(zone))
 
 
 class NodeUrlType(ParamType[tuple[str, str]]):
@@ -93,7 +94,7 @@ class NodeUrlType(ParamType[tuple[str, str]]):
             address(found)
         except Misuse as wrong:
             self.fail(str(wrong), param, ctx)
-        return node, found
+        return as_name(node), found
 
 
 class WeightType(ParamType[tuple[str, float]]):
@@ -104,7 +105,7 @@ class WeightType(ParamType[tuple[str, float]]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, float]:
         node, equals, weight = str(value).rpartition("=")
         try:
-            return node, float(weight if equals else "")
+            return as_name(node), float(weight if equals else "")
         except ValueError:
             self.fail(f"expected NODE=WEIGHT, where WEIGHT is a number, not {value!r}", param, ctx)
 

@@ -12,7 +12,7 @@ import click
 
 from .help_layout import HelpContext
 from .output import say
-from .parameters import CMD
+from .parameters import CMD, TextType
 
 OPTIONS_ALLOWED_AFTER_CMD = {
     "run": "--engine --namespace --ttl --timeout --grace",
@@ -37,6 +37,9 @@ class Verb(click.Command):
     context_class = HelpContext
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        for param in self.params:
+            if param.type is click.STRING:
+                param.type = TextType()
         if not ctx.resilient_parsing:
             try:
                 self._check(ctx, args)

@@ -11,6 +11,7 @@ from ..._util.chance import chance
 from ..._util.messages import get_logger
 from ..._util.numbers import count
 from ...errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable
+from ..processes.environment import as_word
 from .command import JobCommand
 from .earlier_failures import EarlierFailures, ItemAction
 from .in_order import OrderedPartitions
@@ -157,7 +158,7 @@ class ItemRunner:
                 return None
             self.is_unused = False
             lines = [one.line for one in items]
-            environment = {"HOLDFAST_TOKEN": str(part.lease.token), "HOLDFAST_JOB": self._records.job}
+            environment = {"HOLDFAST_TOKEN": str(part.lease.token), "HOLDFAST_JOB": as_word(self._records.job)}
             if self._printer is None:
                 return command.run(lines, environment)
             with self._printer.capturing() as output:

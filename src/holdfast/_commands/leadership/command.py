@@ -10,7 +10,7 @@ from ..._util.clock import monotonic
 from ...errors import LeaseLost
 from ..processes.cannot_start import CannotStart
 from ..processes.child import Child, shell_code
-from ..processes.environment import environment_for_command, inherited_files
+from ..processes.environment import as_word, environment_for_command, inherited_files
 from ..processes.process_table import PACE_S
 from ..processes.supervisor import SUPERVISOR
 from .policy import RestartPolicy
@@ -74,7 +74,7 @@ class LeaderCommand:
         kept = {key: value for key, value in environment_for_command().items() if key not in OURS}
         watchdog_s = self.policy.watchdog_s
         asked = {} if watchdog_s is None else {"WATCHDOG_USEC": str(int(watchdog_s * 1e6))}
-        ours = {"HOLDFAST_TOKEN": str(term.token), "HOLDFAST_NAME": self._name}
+        ours = {"HOLDFAST_TOKEN": str(term.token), "HOLDFAST_NAME": as_word(self._name)}
         return {**kept, **asked, **self.inbox.environment, **ours}
 
 

@@ -9,6 +9,23 @@ from pathlib import Path
 FIRST_ENVIRONMENT = Path("/proc/self/environ")
 
 
+def as_name(word: str) -> str:
+    """Return the name that a word of the command line or the environment stands for.
+
+    Python has decoded the word by the locale, so the same bytes would be another lock in another locale. They are read
+    as UTF-8 instead. Only bytes that are not valid UTF-8 keep the locale's meaning.
+    """
+    try:
+        return os.fsencode(word).decode()
+    except UnicodeError:
+        return word
+
+
+def as_word(name: str) -> str:
+    """Return the value that gives a command ``name`` in UTF-8, which the locale may be unable to encode."""
+    return os.fsdecode(name.encode())
+
+
 def environment_for_command() -> dict[str, str]:
     """Return this process's environment, with LC_CTYPE as it was at the start.
 

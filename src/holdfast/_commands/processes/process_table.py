@@ -163,6 +163,11 @@ def ancestors() -> list[int]:
     return found
 
 
+def command_line(pid: int) -> list[str]:
+    """Return the words that a process was started with. Linux only."""
+    return os.fsdecode(_read(pid, "cmdline")).split("\0")
+
+
 def process_start(pid: int) -> str | None:
     """Return the start time of the process ``pid``: "" if none runs, None on systems other than Linux."""
     if not os.path.exists("/proc/self/stat"):

@@ -18,7 +18,7 @@ from ...errors import HoldfastError, LeaseLost, Misuse, Unsupported
 from ...sync.lifetime import ClientBase
 from .cannot_start import CannotStart
 from .child import Child, Limits, shell_code
-from .environment import environment_for_command, inherited_files
+from .environment import as_word, environment_for_command, inherited_files
 from .run_lock import RunLock
 from .signals import handling, signals_named, terminal_group
 from .supervisor import SUPERVISOR
@@ -70,7 +70,7 @@ def run(
             if once is not None and not drive(once.begin(claim_state_of(client.session, lease))):
                 return skip(once)
             signals.queue_for_child()
-            environment = {**environment_for_command(), "HOLDFAST_TOKEN": str(token), "HOLDFAST_NAME": name}
+            environment = {**environment_for_command(), "HOLDFAST_TOKEN": str(token), "HOLDFAST_NAME": as_word(name)}
             try:
                 child = SUPERVISOR.start(command, environment, Limits(lease, grace_s), inherited_files())
             except OSError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import socket
 from collections.abc import Callable
 from dataclasses import replace
@@ -12,6 +11,7 @@ from typing import NamedTuple
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
+from ...core.eviction import is_supervised
 from ...core.locks import options as lock_options
 from ...core.locks.options import LockSpec
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported
@@ -19,7 +19,8 @@ from ...model import UNBOUNDED, ClaimView, Turnstile
 from ...sync.lease import Lease
 from ...sync.lifetime import ClientBase
 from ...sync.lock import Lock
-from .process_table import ancestors
+from .environment import as_name
+from .process_table import ancestors, command_line
 
 JOINING = b"holdfast run: joins those that share the lock"
 """The payload of a claim that holds the mutex only for a moment, on its way to the shared lock."""
@@ -137,7 +138,7 @@ class RunLock:
             until = monotonic() + JOINING_S
         left_s = until - monotonic()
         if left_s > 0:
-            if left_s == math.inf and self._is_held_by_ancestor():
+            if left_s == math.inf and self._is_blocked_by_outer_run(spec):
                 raise Misuse(
                     f"{self._lock.turnstile.address} is held by an outer `holdfast run` (an ancestor "
                     "process), so waiting for it would deadlock: use another lock name, or run the inner "
@@ -149,14 +150,18 @@ class RunLock:
                 return lock.acquire(None if left_s == math.inf else left_s)
         raise self._not_acquired()
 
-    def _is_held_by_ancestor(self) -> bool:
-        turnstile = self._lock.turnstile
-        if os.environ.get("HOLDFAST_NAME") != turnstile.name:
-            return False
-        token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
-        owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # The token alone proves nothing, since it could be an election's.
-        return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
+    def _is_blocked_by_outer_run(self, spec: LockSpec) -> bool:
+        """Return whether the runs that wait for this process hold so much of ``spec`` that it can never be acquired."""
+        turnstile, host = spec.turnstile, socket.gethostname()
+        # The owner alone proves too little: containers can have the same host name and process ids, and a program
+        # that holds the lock need not wait for its children.
+        outer = {
+            f"{host}:{pid}" for pid in ancestors() if {"run", turnstile.name} <= set(map(as_name, command_line(pid)))
+        }
+        claims = [one for one in self._claims(turnstile) if one.admitted and one.owner in outer] if outer else []
+        if self._client.capabilities.groups:  # only then are the claims of commands marked
+            claims = [one for one in claims if is_supervised(one.id)]
+        return sum(one.weight for one in claims) + spec.weight > turnstile.capacity
 
     def _is_busy_only_briefly(self) -> bool:
         """Return whether only joining readers are ahead: no writer, and no reader that waits for a permit."""
