@@ -13,7 +13,9 @@ from .reach import PACKAGE, FileReach
 
 PARTS: dict[str, tuple[str, ...]] = {
     "core": (),
-    "_transport": ("connection_pool", "redis/connections", "redis/nodes/", "redis/target", "tls", "urls"),
+    "_transport": (
+        "connection_pool", "redis/connections", "redis/nodes/", "redis/target", "tls", "urls", "whole_reads",
+    ),
     "engines/common": ("facts", "own_thread"),
     "engines/memory": (),
     "engines/redis": (
@@ -22,7 +24,9 @@ PARTS: dict[str, tuple[str, ...]] = {
     ),
     "engines/quorum": ("async_links", "health", "links", "signals"),
     "engines/postgres": ("connecting", "health", "system", "target"),
-    "engines/sqlite": ("clock", "file", "health", "key_values", "links", "listener", "liveness", "signals", "watcher"),
+    "engines/sqlite": (
+        "clock", "file", "file_locks", "health", "key_values", "links", "listener", "liveness", "signals", "watcher",
+    ),
     "engines/document": ("health", "links"),
 }  # fmt: skip
 """The parts that are measured, each with the modules that are not protocol code: they find servers, handle sockets,

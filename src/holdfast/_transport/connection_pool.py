@@ -1,11 +1,20 @@
-"""A pool of connections to one server, for the threads of one process."""
+"""A pool of connections to one server, for the threads of one process. Every engine borrows by `ConnectionPool.lend`.
+
+A signal handler may run when any function begins or any call returns. It may use the pool, or raise any exception,
+even an `OSError` or one of holdfast's. So no rule here depends on the kind of an exception, and there is no mutex:
+
+- A connection is lent again only if it says that its last exchange was whole.
+- A call may borrow while it is among the first in the queue of calls. One step that nothing can skip removes it.
+- The pool keeps only idle connections alive. One that an interruption drops between two steps is garbage-collected.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import encodings.idna  # noqa: F401  # else the first look-up of a host imports it: see `Engine.blocking_link`  # pyright: ignore[reportUnusedImport]
 import math
 import queue
-import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Generic, Protocol, TypeVar
@@ -18,12 +27,17 @@ from ..errors import Misuse, Unavailable
 IDLE_S = 1.0
 """A connection that was idle for longer is checked before it is used: the server may have closed it."""
 
+LOOK_AGAIN_S = 1.0
+"""How often a waiting call looks at the queue, in case the call that should have woken it was interrupted."""
+
 
 class PooledConnection(Protocol):
     """A connection that one thread uses at a time."""
 
     closed: bool
     idle_since: float
+    is_reusable: bool
+    """False from before the first step of an exchange until after its last. No ``except`` or ``finally`` sets it."""
 
     def is_fresh(self) -> bool:
         """Check whether this idle connection still works, before the pool hands it out again."""
@@ -33,6 +47,7 @@ class PooledConnection(Protocol):
 
 
 C = TypeVar("C", bound=PooledConnection)
+T = TypeVar("T")
 
 
 class NoFreeConnection(Unavailable):
@@ -40,12 +55,15 @@ class NoFreeConnection(Unavailable):
 
 
 class ConnectionPool(Generic[C]):
-    """A pool of up to ``size`` connections. If all are in use, threads wait for one.
+    """A pool of up to ``size`` connections. If all are in use, calls wait in the order of their coming.
 
     ``connect(timeout_s)`` is called to open a connection. ``server`` is the server's name, for error messages.
     ``refresh`` is called before a long-idle connection is reused, and returns the connection to use in its place.
     The simulator passes its own clock as ``now``, and its own kind of queue as ``new_queue``.
     """
+
+    reserved = 0
+    """How many of the connections a subclass may keep from coming back at the end of a call."""
 
     def __init__(
         self,
@@ -55,174 +73,145 @@ class ConnectionPool(Generic[C]):
         refresh: Callable[[C, float], C] | None = None,
         *,
         now: Callable[[], float] = monotonic,
-        new_queue: Callable[[], ThreadQueue[C | None]] = ThreadQueue,
+        new_queue: Callable[[], ThreadQueue[None]] = ThreadQueue,
     ) -> None:
         self._now = now
         self._new_queue = new_queue
         self._size = size
+        self._at_once = size - self.reserved
         self._connect = connect
         self._server = server
         self._refresh = refresh
-        self.idle: deque[C] = deque()
-        """The connections that are not in use, the latest at the end. Only `take` and `give_back` check them."""
-        self._open: set[C] = set()
-        self._connecting = 0
-        self._waiting: deque[ThreadQueue[C | None]] = deque()
-        # Reentrant, because a signal handler may use the pool.
-        self._lock = threading.RLock()
+        self._idle: deque[C] = deque()  # the latest is at the end
+        self._open: set[weakref.ref[C]] = set()
+        self._calls: list[object] = []  # those that borrow, and behind them those that wait
+        self._waiting: dict[object, ThreadQueue[None]] = {}
         self.closed = False
 
     def __iter__(self) -> Iterator[C]:
         """Iterate over all open connections, including those that are in use."""
-        return iter(list(self._open))
+        # The set is copied in one step, because other threads change it.
+        return (connection for one in list(self._open) if (connection := one()) is not None)
 
-    def take(self, timeout_s: float, *, waits: bool = True, connect_s: float = math.inf) -> C:
-        """Take an idle connection, open a new one, or wait for a free one.
+    def lend(self, work: Callable[[C], T], timeout_s: float, waits: bool = True, connect_s: float = math.inf) -> T:
+        """Return ``work(connection)``, with an idle connection or a new one. If all are in use, wait first.
 
         ``waits=False`` opens an extra one instead of waiting. ``connect_s`` limits the time for opening. Raises
         `NoFreeConnection` after ``timeout_s``, and `Misuse` if the pool is closed.
         """
-        while self.idle:
-            try:
-                connection = self.idle.pop()
-            except IndexError:  # another thread has taken the last idle connection
-                break
-            if self._now() - connection.idle_since < IDLE_S:
-                return connection
-            usable = self._check(connection, timeout_s)
-            if usable is not None:
-                return usable
-        if not waits:
-            return self._new(min(timeout_s, connect_s))
-        until = self._now() + timeout_s
-        returned = self._wait(timeout_s)
-        if returned is not None:
-            return returned
+        # This is no context manager, because an interruption can skip the whole of an `__exit__` written in Python.
+        call, calls = object(), self._calls
         try:
-            return self._new(min(connect_s, max(0.001, until - self._now())))
+            calls.append(call)  # within the `try`, because an interruption can come as soon as this returns
+            if waits and len(calls) > self._at_once:
+                timeout_s = self._wait(call, timeout_s)
+            connection = self._take(timeout_s, connect_s)
+            try:
+                return work(connection)
+            finally:
+                self.give_back(connection)
         finally:
-            with self._lock:
-                self._connecting -= 1
-            self._serve()
+            calls.remove(call)  # no interruption can come before the first call of C code in a `finally`
+            if self._waiting:
+                self._wake()
 
     def give_back(self, connection: C) -> None:
-        """Return a connection to the pool. If it was lost, all idle ones are closed as well."""
-        if connection.closed or len(self._open) > self._size:
-            if connection.closed:
-                self.discard_idle()
+        """Keep a connection for the next call if its exchange was whole, and close it otherwise."""
+        if connection.closed:
             self.discard(connection)
-            return
-        connection.idle_since = self._now()
-        self.idle.append(connection)
-        if self.closed:
-            self.discard_idle()
-        elif self._waiting:
-            self._serve()
+            self.discard_idle()  # they have probably lost the server too
+        elif not connection.is_reusable or len(self._open) > self._size:
+            self.discard(connection)
+        else:
+            connection.idle_since = self._now()
+            self._idle.append(connection)
+            if self.closed:  # read after the append, because `close` may run in between
+                self.discard_idle()
 
     def discard(self, connection: C) -> None:
-        """Close a connection instead of returning it to the pool."""
-        self._open.discard(connection)
+        """Close a connection that is not idle."""
+        self._open.discard(weakref.ref(connection))
         connection.close()
-        self._serve()
 
     def discard_idle(self) -> None:
         """Close all connections that are not in use."""
-        while self.idle:
-            try:
-                self.discard(self.idle.pop())
-            except IndexError:
-                return
+        while (connection := self._pop_idle()) is not None:
+            self.discard(connection)
 
     def check_idle(self) -> None:
         """Close all idle connections that cannot be used any more."""
-        for _ in range(len(self.idle)):
-            try:
-                connection = self.idle.popleft()
-            except IndexError:
-                return
-            if self._check(connection, 0.0) is not None:
-                self.give_back(connection)
+        for connection in list(self._idle):
+            if self._remove_idle(connection) and (usable := self._check(connection, 0.0)) is not None:
+                self.give_back(usable)
 
     def close(self) -> None:
         """Close the pool. Connections in use are closed when they are given back."""
         self.closed = True
         self.discard_idle()
 
-    def _check(self, connection: C, timeout_s: float) -> C | None:
-        """Return an idle connection if it still works, and else its replacement or None."""
-        usable: C | None
+    def _wait(self, call: object, timeout_s: float) -> float:
+        """Wait until ``call`` may borrow, and return the time that is left."""
+        until = self._now() + timeout_s
+        wake = self._new_queue()
         try:
-            if self._refresh is not None:
-                usable = self._refresh(connection, timeout_s)
-            else:
-                usable = connection if connection.is_fresh() else None
-        except BaseException:
-            self.discard(connection)
-            raise
-        if usable is not connection:
-            if usable is not None:
-                self._open.add(usable)
-            self.discard(connection)
-        return usable
+            self._waiting[call] = wake  # before the look at the queue, or a call that ends in between would wake nobody
+            while call not in self._calls[: self._at_once]:
+                if (left_s := until - self._now()) <= 0:
+                    raise NoFreeConnection(
+                        f"all {self._size} connections of this process to {self._server} were in use for "
+                        f"{timeout_s:.1f} s"
+                    )
+                with contextlib.suppress(queue.Empty):
+                    wake.get(min(left_s, LOOK_AGAIN_S))
+        finally:
+            del self._waiting[call]
+        return until - self._now()
 
-    def _new(self, timeout_s: float) -> C:
+    def _wake(self) -> None:
+        # Not only the last of them, because several calls may have ended at the same time.
+        for call in self._waiting.keys() & self._calls[: self._at_once]:
+            if (wake := self._waiting.get(call)) is not None:  # it may have stopped waiting meanwhile
+                wake.put(None)
+
+    def _take(self, timeout_s: float, connect_s: float) -> C:
+        while (connection := self._pop_idle()) is not None:
+            if self._now() - connection.idle_since < IDLE_S:
+                return connection
+            if (usable := self._check(connection, timeout_s)) is not None:
+                return usable
         if self.closed:
             raise Misuse("this client is closed")
         descriptors.watch(self, ConnectionPool[C].discard_idle)
         # Earlier attempts may have used up the timeout, and a socket rejects a negative one.
-        connection = self._connect(max(0.001, timeout_s))
-        self._open.add(connection)
-        return connection
+        return self._note_open(self._connect(max(0.001, min(timeout_s, connect_s))))
 
-    def _wait(self, timeout_s: float) -> C | None:
-        """Wait for a free connection. None means that the pool has room, and the caller has to open one."""
-        ticket = self._new_queue()
-        self._waiting.append(ticket)
-        self._serve()
+    def _pop_idle(self) -> C | None:
         try:
-            return ticket.get(timeout_s)
-        except queue.Empty:
-            if not self._leave_queue(ticket):
-                return ticket.get()
-            why = f"all {self._size} connections of this process to {self._server} were in use for {timeout_s:.1f} s"
-            raise NoFreeConnection(why) from None
-        except BaseException:
-            if not self._leave_queue(ticket):
-                self._return_unused(ticket.get())
-            raise
+            return self._idle.pop()  # one step, so that no two threads get the same connection
+        except IndexError:
+            return None
 
-    def _leave_queue(self, ticket: ThreadQueue[C | None]) -> bool:
-        """Stop waiting. Return False if the ticket has been served already."""
-        with self._lock:
-            if ticket not in self._waiting:
-                return False
-            self._waiting.remove(ticket)
-            return True
+    def _remove_idle(self, connection: C) -> bool:
+        """Take ``connection`` out of the pool. Return False if it is not idle."""
+        try:
+            self._idle.remove(connection)
+        except (ValueError, IndexError):  # IndexError: another thread has changed the deque during the search
+            return False
+        return True
 
-    def _return_unused(self, connection: C | None) -> None:
-        if connection is None:
-            with self._lock:
-                self._connecting -= 1
-        else:
-            self.idle.append(connection)
-        self._serve()
+    def _check(self, connection: C, timeout_s: float) -> C | None:
+        """Return an idle connection if it still works, and else its replacement or None."""
+        usable: C | None = None
+        try:
+            if self._refresh is not None:
+                usable = self._note_open(self._refresh(connection, timeout_s))
+            elif connection.is_fresh():
+                usable = connection
+        finally:
+            if usable is not connection:  # also after an interruption, since the check may have read part of a reply
+                self.discard(connection)
+        return usable
 
-    def _serve(self) -> None:
-        """Pass idle connections to the threads that wait for one."""
-        if not self._waiting:
-            return
-        with self._lock:
-            while self._waiting:
-                try:
-                    ticket = self._waiting.popleft()
-                except IndexError:
-                    # A signal handler may have run this method since the check above, and emptied the queue.
-                    return
-                try:
-                    ticket.put(self.idle.pop())
-                except IndexError:
-                    if len(self._open) + self._connecting >= self._size:
-                        self._waiting.appendleft(ticket)
-                        return
-                    self._connecting += 1
-                    ticket.put(None)
+    def _note_open(self, connection: C) -> C:
+        self._open.add(weakref.ref(connection, self._open.discard))
+        return connection

@@ -29,6 +29,7 @@ class Connection:
 
     def __init__(self, members: ClusterMembers, timeout_s: float) -> None:
         self.member, self.closed, self.idle_since = members.current, False, 0.0
+        self.is_reusable = True
         self.opened.append(self)
         self.limits_s.append(timeout_s)
         if members.names[self.member].startswith("down"):

@@ -10,10 +10,12 @@ from typing import Any, cast
 
 from ..._util import descriptors
 from ..._util.clock import monotonic
+from ..._util.interruptions import interruption_in, raise_interruption
 from ..._util.messages import get_logger
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import NEVER_S
+from ..whole_reads import WholeReads
 from .protocol import ReplyParser, connection_error
 from .target import RedisTarget
 
@@ -28,6 +30,14 @@ SHARED_WRITE = 32
 
 def outcome_unknown(where: str, why: object) -> OutcomeUnknown:
     return OutcomeUnknown(f"Redis at {where} may or may not have executed the request: {why}")
+
+
+def is_not_ready(error: OSError) -> bool:
+    """Return whether an error of a non-blocking socket only means that it is not ready yet."""
+    if isinstance(error, BlockingIOError):
+        # A signal handler's error may have dropped data. It has a frame of its own, which is quick to rule out.
+        return not (error.__traceback__ and error.__traceback__.tb_next and interruption_in(error))
+    return type(error).__name__ in ("SSLWantReadError", "SSLWantWriteError")
 
 
 class RedisConnection:
@@ -47,6 +57,7 @@ class RedisConnection:
         self.where = server.where
         self.idle_since = 0.0
         self.closed = False
+        self.is_reusable = True
         self._socket_timeout_s = -1.0  # the timeout last set on the socket, or -1 if unknown
         self._replies = ReplyParser()
 
@@ -56,37 +67,36 @@ class RedisConnection:
         try:
             self.sock.settimeout(0)
             self.sock.recv(1)
-        except (BlockingIOError, InterruptedError):
-            return True
         except OSError as error:
-            # With nothing to read, a TLS socket raises SSLWantReadError instead of BlockingIOError.
-            return type(error).__name__ == "SSLWantReadError"
+            if is_not_ready(error):
+                return True
+            raise_interruption(error)
         return False
 
     def ask(self, payload: bytes, timeout_s: float) -> Any:
         """Send one request, and return its reply, or an `OutcomeUnknown` if there is none."""
+        self.is_reusable = False  # if this call is interrupted, its reply would be taken for the next request's
         if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
             # Setting the timeout costs a system call, so one that is close enough is kept.
             self._socket_timeout_s = timeout_s
             self.sock.settimeout(timeout_s)
-        replies: list[Any] = []
         try:
             self.sock.sendall(payload)
             data = self.sock.recv(1024)  # enough for most replies, and quicker than a large buffer
-            if data == b":1\r\n":  # the usual reply to the release of a lock
-                return 1
-            reply = self._replies.read_one(data)
-            if reply is not None:
-                return reply
-            replies += self._replies.feed(data)
-            if not replies:
-                self._read_rest(replies, 1, timeout_s)
+            reply = 1 if data == b":1\r\n" else self._replies.read_one(data)  # 1 is the usual reply to a release
+            if reply is None:
+                replies = self._replies.feed(data)
+                if not replies:
+                    self._read_rest(replies, 1, timeout_s)
+                reply = replies[0]
         except (OSError, OutcomeUnknown) as error:
             return self._fail(error, timeout_s)
-        return replies[0]
+        self.is_reusable = True
+        return reply
 
     def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
         """Send ``count`` encoded commands, and return their replies, with an `OutcomeUnknown` for each missing one."""
+        self.is_reusable = False  # as in `ask`
         if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
             self._socket_timeout_s = timeout_s
             self.sock.settimeout(timeout_s)
@@ -97,11 +107,13 @@ class RedisConnection:
             if len(replies) < count:
                 self._read_rest(replies, count, timeout_s)
         except (OSError, OutcomeUnknown) as error:
-            replies += [self._fail(error, timeout_s)] * (count - len(replies))
+            return replies + [self._fail(error, timeout_s)] * (count - len(replies))
+        self.is_reusable = True
         return replies
 
     def _fail(self, error: Exception, timeout_s: float) -> OutcomeUnknown:
         self.close()
+        raise_interruption(error)  # a time limit's TimeoutError must reach the caller, and not be retried
         why = f"no reply within {timeout_s:.1f} s" if isinstance(error, TimeoutError) else error
         return outcome_unknown(self.where, why)
 
@@ -124,10 +136,11 @@ class RedisConnection:
         self.sock.close()
 
 
-class SharedRedisConnection(asyncio.Protocol):
+class SharedRedisConnection(WholeReads):
     """A connection to one Redis server, on which all tasks of an event loop pipeline their requests."""
 
     def __init__(self, connection: Any, where: str, on_reply: Callable[[Any], None] | None = None) -> None:
+        super().__init__()
         self._loop = asyncio.get_running_loop()
         # Keep the writer alive, because a garbage-collected writer closes the connection.
         self._writer = connection._writer
@@ -204,9 +217,10 @@ class SharedRedisConnection(asyncio.Protocol):
 
     async def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
         """Send several requests at once. Return a reply or an exception for each of them."""
-        futures = [self._queue(b"" if i else payload, timeout_s) for i in range(count)]
+        requests = [(b"" if i else payload, self._loop.create_future(), timeout_s) for i in range(count)]
+        self._unwritten += requests  # in one step, or an interruption would leave more replies than futures
         self._flush()
-        return [await future for future in futures]
+        return [await future for _, future, _ in requests]
 
     def _queue(self, payload: bytes, timeout_s: float) -> asyncio.Future[Any]:
         future: asyncio.Future[Any] = self._loop.create_future()
@@ -222,13 +236,19 @@ class SharedRedisConnection(asyncio.Protocol):
                 if not future.done():
                     future.set_result(error)
         elif requests:
-            now = self._loop.time()
-            for _, future, timeout_s in requests:
-                until = now + timeout_s
-                self._waiting.append((future, now, until))
-                if until < self._timer_at:
-                    self._set_timer(until)
-            self.transport.write(b"".join([request[0] for request in requests]))
+            try:
+                now = self._loop.time()
+                for _, future, timeout_s in requests:
+                    until = now + timeout_s
+                    self._waiting.append((future, now, until))
+                    if until < self._timer_at:
+                        self._set_timer(until)
+                self.transport.write(b"".join([request[0] for request in requests]))
+            except BaseException:
+                # After an interruption, a future whose request was not written would get the next request's reply.
+                self.transport.abort()
+                self._waiting += [(future, 0.0, NEVER_S) for _, future, _ in requests]
+                raise
 
     def _set_timer(self, at: float) -> None:
         if self._timer is not None:

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from ..._transport.operations import run, run_async
 from ..._util import clock
 from ..._util.chance import chance
+from ..._util.interruptions import raise_interruption
 from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver, Request
@@ -54,6 +55,7 @@ def call_store(store: DocumentStore, call: Call) -> Any:
 
 
 def _failure(store: DocumentStore, call: Call, error: HoldfastError | OSError) -> HoldfastError:
+    raise_interruption(error)  # a time limit's TimeoutError must reach the caller, and not be retried
     if isinstance(error, HoldfastError):
         return error
     kind = OutcomeUnknown if call.method in ("write", "delete") else Unavailable

@@ -12,6 +12,7 @@ from typing import Any
 
 from ..._transport.connection_pool import ConnectionPool, NoFreeConnection
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
 from ..common.connector import Connector
@@ -39,63 +40,61 @@ class EtcdCalls:
         self._handshake = threading.RLock()
 
     def exchange(self, requests: Sequence[EtcdRequest], until: float, *, waits: bool = True) -> list[Any]:
-        """Send several requests at once. Return a reply or an exception for each of them."""
-        attempts = MemberAttempts(self.members, until)
+        """Send several requests at once. Return a reply or an exception for each of them.
+
+        If all pooled connections are in use, wait for one, or with ``waits=False`` open another.
+        """
+        members, attempts = self.members, MemberAttempts(self.members, until)
+
+        def send(connection: EtcdConnection) -> tuple[int, bytes, list[Any]]:
+            try:
+                if members.handshake(connection.member) is not None:
+                    self._shake_hands(connection, attempts)
+                login = members.login
+                replies = connection.exchange(requests, max(0.001, until - _now()))
+                if connection.closed:
+                    members.failed(connection.member, "the connection broke")
+                return connection.member, login, replies
+            finally:
+                # Another thread may have switched to the next member, and closed only the idle connections.
+                connection.is_reusable &= connection.member == members.current
+
         try:
             while True:
-                connection = self._connect(attempts, waits)
-                login = self.members.login
+                member = members.current
                 try:
-                    replies = connection.exchange(requests, max(0.001, until - _now()))
-                except BaseException:
-                    self.pool.discard(connection)
+                    member, login, replies = self.pool.lend(send, until - _now(), waits, attempts.share_s(_now()))
+                except NoFreeConnection:
                     raise
-                if connection.closed:
-                    self.members.failed(connection.member, "the connection broke")
-                if connection.member == self.members.current:
-                    self.pool.give_back(connection)
-                else:
-                    self.pool.discard(connection)
-                if not attempts.should_retry(connection.member, login, replies, _now()):
+                except MEMBER_ERRORS as error:  # `exchange` returns its errors, so the requests were not sent
+                    raise_interruption(error)
+                    attempts.failed(member, error, _now())
+                    continue
+                if not attempts.should_retry(member, login, replies, _now()):
                     return replies
         except HoldfastError as error:
+            raise_interruption(error)
             return [error] * len(requests)
-
-    def _connect(self, attempts: MemberAttempts, waits: bool) -> EtcdConnection:
-        """Return a connection that is logged in. If the pool is exhausted, wait if ``waits``, or else open an extra
-        one.
-        """
-        members = self.members
-        while True:
-            member = members.current
-            try:
-                connection = self.pool.take(attempts.until - _now(), waits=waits, connect_s=attempts.share_s(_now()))
-                try:
-                    if members.handshake(connection.member) is not None:
-                        self._shake_hands(connection, attempts)
-                except BaseException:
-                    self.pool.discard(connection)
-                    raise
-                return connection
-            except NoFreeConnection:
-                raise
-            except MEMBER_ERRORS as error:
-                attempts.failed(member, error, _now())
 
     @hide_variables
     def _shake_hands(self, connection: EtcdConnection, attempts: MemberAttempts) -> None:
         # All threads share one login.
         members, name = self.members, self.members.names[connection.member]
-        if not self._handshake.acquire(timeout=attempts.share_s(_now())):
-            raise Unavailable(f"etcd at {name} did not answer a login in time")
+        timeout_s = attempts.share_s(_now())
         try:
+            # Within the `try`, because an interruption can come as soon as the mutex is acquired.
+            if not self._handshake.acquire(timeout=timeout_s):
+                raise Unavailable(f"etcd at {name} did not answer a login in time")
             while request := members.handshake(connection.member):
                 (reply,) = connection.exchange([request], attempts.share_s(_now()))
                 members.finish_handshake(connection.member, request, reply)
                 if connection.closed:
                     raise Unavailable(f"etcd at {name} closed the connection")
         finally:
-            self._handshake.release()
+            try:  # noqa: SIM105  # an interruption could come within `contextlib.suppress`, before the release
+                self._handshake.release()
+            except RuntimeError:
+                pass
 
     def close(self) -> None:
         self.pool.close()

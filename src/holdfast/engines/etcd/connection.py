@@ -9,8 +9,10 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
+from ..._transport.whole_reads import WholeReads
 from ..._util import descriptors
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from .errors import reply_of
 from .grpc_call import Http2Call
 from .http2 import Http2Connection, NotHttp2
@@ -43,6 +45,7 @@ class EtcdConnection:
         self.members, self.member = members, members.current
         self.idle_since = 0.0
         self.closed = False
+        self.is_reusable = True
         self._timeout_s = -1.0  # the socket's current timeout; -1 if none was set yet
         host, tls = members.target.hosts[self.member], members.target.tls
         sock: socket.socket | None = None
@@ -53,6 +56,7 @@ class EtcdConnection:
         except OSError as error:
             if sock is not None:
                 sock.close()
+            raise_interruption(error)
             raise members.connect_error(self.member, error) from error
         descriptors.watch_socket(self.sock)
         self._connection = Http2Connection(members.names[self.member].encode(), tls is not None)
@@ -66,15 +70,15 @@ class EtcdConnection:
             self.sock.settimeout(0)
             while data := self.sock.recv(65536):
                 self._connection.receive(data)
-        except (BlockingIOError, InterruptedError, ssl.SSLWantReadError):
-            return not self._connection.closing
-        except (OSError, NotHttp2):
-            return False
+        except (OSError, NotHttp2) as error:
+            raise_interruption(error)
+            return isinstance(error, (BlockingIOError, ssl.SSLWantReadError)) and not self._connection.closing
         return False
 
     def exchange(self, requests: Sequence[EtcdRequest], timeout_s: float) -> list[Any]:
         """Send several requests at once. Return a reply or an exception for each of them."""
         connection, sock, login = self._connection, self.sock, self.members.login
+        self.is_reusable = False  # if this is interrupted, half a frame may have been sent or read
         calls = [start_call(connection, request, Http2Call(), login) for request in requests]
         failure: Exception | None = None
         until = 0.0
@@ -95,9 +99,13 @@ class EtcdConnection:
                     until = monotonic() + timeout_s
                 elif monotonic() >= until and not all(call.ended for call in calls):
                     raise TimeoutError
+            self.is_reusable = True
         except (OSError, NotHttp2) as error:
             failure = error
             self.close()
+            raise_interruption(
+                error
+            )  # a time limit's TimeoutError must reach the caller, and is no fault of the member
         if connection.closing:
             self.close()
         target, name = self.members.target, self.members.names[self.member]
@@ -115,13 +123,14 @@ class EtcdConnection:
         self.sock.close()
 
 
-class SharedEtcdConnection(asyncio.Protocol):
+class SharedEtcdConnection(WholeReads):
     """A connection to one etcd server, shared by all tasks of an event loop.
 
     The future `lost` completes when the connection is lost.
     """
 
     def __init__(self, members: ClusterMembers) -> None:
+        super().__init__()
         self.members, self.member = members, members.current
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.received_at = 0.0
@@ -178,8 +187,12 @@ class SharedEtcdConnection(asyncio.Protocol):
 
         sent_at = monotonic()
         login = self.members.login
-        calls = [start_call(self._connection, request, Http2Call(on_end), login) for request in requests]
-        self._send()
+        try:
+            calls = [start_call(self._connection, request, Http2Call(on_end), login) for request in requests]
+            self._send()
+        except BaseException:
+            self.close()  # an interruption may have left half a frame in the buffer, or a whole one to be sent twice
+            raise
         if self.lost.done():
             self._connection.end_calls()
         failure: Exception | None = None

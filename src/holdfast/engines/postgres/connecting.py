@@ -9,6 +9,7 @@ import psycopg
 from psycopg import pq
 
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable
 from . import errors
@@ -38,6 +39,7 @@ def connect(target: Postgres, timeout_s: float) -> Any:
                     raise TimeoutError
         except (psycopg.Error, TimeoutError) as error:
             pg.finish()
+            raise_interruption(error)
             text = "the server did not answer" if isinstance(error, TimeoutError) else str(error)
             failure = errors.not_connected(text, target.where, monotonic() - started)
         except BaseException:

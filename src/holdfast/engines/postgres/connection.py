@@ -14,6 +14,7 @@ import psycopg
 from psycopg import pq
 
 from ..._util import descriptors
+from ..._util.interruptions import raise_interruption
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from . import errors
@@ -56,6 +57,7 @@ class PostgresConnection:
         self.target = target
         self._system = system
         self.closed = self._is_leaked = False
+        self.is_reusable = True
         self.idle_since = 0.0
         self.pooled = False
         self._always_begins = False
@@ -64,6 +66,8 @@ class PostgresConnection:
         self.turn: TurnLock | None = None
         self.must_release_turn = False
         """Whether to release `turn` when the connection goes back to the pool."""
+        self.awaits_turn = False
+        """Whether a `TurnWait` keeps this connection until `late_result` has come."""
         self._late: list[Any] = []
         self.waiters: deque[Any] = deque()
         """The ``waiter`` given to `send` for each unanswered call, oldest first."""
@@ -181,7 +185,8 @@ class PostgresConnection:
                         pass
                     raise error
                 results.append(result)
-        except TimeoutError:
+        except TimeoutError as error:
+            raise_interruption(error)
             raise Unavailable(f"PostgreSQL at {self.where} did not answer in time") from None
         except psycopg.Error as error:
             raise errors.not_connected(str(error), self.where, 0.0) from None
@@ -279,6 +284,7 @@ class PostgresConnection:
 
         For ``begins``, see `send`. ``last`` is sent at the end without waiting, and `late_result` returns its result.
         """
+        self.is_reusable = False  # if this is interrupted, its results would be taken for those of the next calls
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)
         until = self._system.monotonic() + timeout_s
@@ -301,10 +307,12 @@ class PostgresConnection:
                 flushed = flushed or self.flush()
         except (OutcomeUnknown, TimeoutError) as error:
             self.close()
+            raise_interruption(error)  # a time limit's TimeoutError must reach the caller, and not be retried
             unknown = error
             if not isinstance(unknown, OutcomeUnknown):
                 unknown = self.unknown_outcome(f"no reply within {timeout_s:.1f} s")
             return [unknown if reply is None else reply for reply in replies]
+        self.is_reusable = last is None
         return replies
 
     def late_result(self) -> Any:
@@ -314,6 +322,7 @@ class PostgresConnection:
             except OutcomeUnknown as error:
                 return error
         if self._late:
+            self.is_reusable = True
             return self._late.pop()
         return self.unknown_outcome("the server closed the connection") if self.closed else None
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from ..._transport.operations import run
+from ..._util.interruptions import raise_interruption
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...model import Turnstile
@@ -63,27 +65,33 @@ class PostgresLink:
         return self._call(request, until)
 
     def _call(self, request: Request[T], until: float) -> T:
-        for attempt in range(ATTEMPTS):
-            with _BorrowedConnection(self._pool, self._left_s(until)) as connection:
-                (reply,) = connection.exchange([request.body], self._left_s(until), self._replies.begins)
-                if attempt < ATTEMPTS - 1 and self._replies.must_resend(reply):
-                    continue
-                outcome = self._replies.parse(request, reply, connection)
-                self._clean_up(connection)
-            self._signals.note(request, outcome)
-            return outcome
+        def send(connection: PostgresConnection, may_resend: bool) -> list[T]:
+            (reply,) = connection.exchange([request.body], self._left_s(until), self._replies.begins)
+            return [] if may_resend and self._replies.must_resend(reply) else [self._parse(request, reply, connection)]
+
+        for attempt in range(1, ATTEMPTS + 1):
+            for outcome in self._pool.lend(partial(send, may_resend=attempt < ATTEMPTS), self._left_s(until)):
+                self._signals.note(request, outcome)
+                return outcome
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Enter a claim. If it has to wait, a connection may be kept for that in ``turn.connection``."""
+        """Enter a claim. If it has to wait, a connection is kept for that in ``turn.connection``."""
+
+        def send(connection: PostgresConnection) -> tuple[T, PostgresConnection | None] | None:
+            if not connection.has_turns or self._replies.begins:
+                return None
+            reply = self._turns.enter(request.body, connection, self._left_s(until))
+            if self._replies.must_resend(reply):
+                return None
+            return self._replies.parse(request, reply, connection), connection if connection.awaits_turn else None
+
         try:
-            with (borrowed := _BorrowedConnection(self._pool, self._left_s(until))) as connection:
-                if connection.has_turns and not self._replies.begins:
-                    reply = self._turns.enter(request.body, connection, self._left_s(until))
-                    if not self._replies.must_resend(reply):
-                        outcome = self._replies.parse(request, reply, connection)
-                        borrowed.is_kept = self._turns.entered(turn, request.body, connection, reply.get_value(0, 0))
-                        return outcome
+            if (entered := self._pool.lend(send, self._left_s(until))) is not None:
+                # Not during the loan: from now on, another thread may end the wait and give the connection back.
+                outcome, turn.connection = entered
+                turn.claim = request.body[1][1]
+                return outcome
         finally:
             if turn.connection is None:
                 self._turns.forget(turn)
@@ -91,28 +99,37 @@ class PostgresLink:
 
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
         """Leave, and wake the next waiter. ``own`` is the connection that holds the claim's turn lock."""
-        with _BorrowedConnection(self._pool, self._left_s(until), own) as connection:
-            (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], self._left_s(until))
+        try:
+            (reply,) = own.exchange([self._turns.passing_on(request.body, own)], self._left_s(until))
             if not self._replies.must_resend(reply):
-                outcome = self._replies.parse(request, reply, connection)
-                self._clean_up(connection)
-                return outcome
+                return self._parse(request, reply, own)
+        finally:
+            self._pool.give_back(own)
         return self._call(request, until)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not requests:
             return []
         until = self._system.monotonic() + timeout_s
+
+        def send(connection: PostgresConnection) -> list[T | Exception]:
+            outcomes = run(
+                self._replies.call_many(requests, connection),
+                lambda calls: connection.exchange(calls, self._left_s(until), self._replies.begins),
+            )
+            self._clean_up(connection)
+            return outcomes
+
         try:
-            with _BorrowedConnection(self._pool, self._left_s(until), waits=False) as connection:
-                outcomes = run(
-                    self._replies.call_many(requests, connection),
-                    lambda calls: connection.exchange(calls, self._left_s(until), self._replies.begins),
-                )
-                self._clean_up(connection)
-                return outcomes
+            return self._pool.lend(send, self._left_s(until), waits=False)
         except HoldfastError as error:
+            raise_interruption(error)
             return [error] * len(requests)
+
+    def _parse(self, request: Request[T], reply: Any, connection: PostgresConnection) -> T:
+        outcome = self._replies.parse(request, reply, connection)
+        self._clean_up(connection)
+        return outcome
 
     def _left_s(self, until: float) -> float:
         return max(0.001, until - self._system.monotonic())
@@ -137,13 +154,16 @@ class PostgresLink:
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
         """Implement `listener.Probe`."""
         until = self._system.monotonic() + timeout_s
-        with _BorrowedConnection(self._pool, self._left_s(until)) as connection:
+
+        def send(connection: PostgresConnection) -> bool:
             if channel is not None:
                 call: Call = (NOTIFY, (channel.encode(), b""))
                 (reply,) = connection.exchange([call], self._left_s(until), self._replies.begins)
                 if isinstance(reply, Exception):
                     raise reply
             return connection.pooled
+
+        return self._pool.lend(send, self._left_s(until))
 
     def close(self) -> None:
         self._pool.close()
@@ -157,32 +177,6 @@ class PostgresLink:
         self._signals.abandon()
         self._turns.close_sockets()
         self._start()
-
-
-class _BorrowedConnection:
-    """A context manager that takes a connection from a pool and gives it back.
-
-    After an exception such as KeyboardInterrupt, the connection is closed, since a result may still arrive on it.
-    """
-
-    __slots__ = ("_connection", "_pool", "_taken", "_timeout_s", "_waits", "is_kept")
-
-    def __init__(
-        self, pool: PostgresPool, timeout_s: float, taken: PostgresConnection | None = None, *, waits: bool = True
-    ) -> None:
-        self._pool, self._timeout_s, self._taken, self._waits = pool, timeout_s, taken, waits
-        self.is_kept = False
-        """Whether the borrower keeps the connection, and gives it back itself."""
-
-    def __enter__(self) -> PostgresConnection:
-        self._connection = self._taken or self._pool.take(self._timeout_s, waits=self._waits)
-        return self._connection
-
-    def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
-        if kind is not None and not issubclass(kind, HoldfastError):
-            self._pool.discard(self._connection)
-        elif not self.is_kept:
-            self._pool.give_back(self._connection)
 
 
 def connect_for_calls(target: Postgres, system: System, until: float, made: Any = None) -> PostgresConnection:

@@ -39,6 +39,9 @@ class SharedPostgresConnection:
             self._flush()
         except OutcomeUnknown as error:
             self._fail(error, futures)
+        except BaseException as error:  # an interruption may have come between a call and the note of who awaits it
+            self._fail(self.connection.unknown_outcome(repr(error)))
+            raise
         timer = self._loop.call_later(timeout_s, self._expire, futures, self._loop.time(), timeout_s)
         try:
             return [await future for future in futures]
@@ -71,6 +74,9 @@ class SharedPostgresConnection:
             self._flush()
         except OutcomeUnknown as error:
             self._fail(error)
+        except BaseException as error:  # an interruption may have come between a result and the removal of its waiter
+            self._fail(self.connection.unknown_outcome(repr(error)))
+            raise
 
     def _expire(self, futures: Sequence[asyncio.Future[Any]], sent_at: float, timeout_s: float) -> None:
         unknown = self.connection.unknown_outcome(f"no reply within {timeout_s:.1f} s")

@@ -33,24 +33,34 @@ _SIGNALS = {b"a": (model.ADMITTED,), b"b": (model.WANTED, model.ADMITTED)}
 class PostgresPool(ConnectionPool[PostgresConnection]):
     """A pool from which a thread can also take one particular connection."""
 
+    reserved = 1  # for the query that blocks on a turn lock
+
     def take_idle(self, connection: PostgresConnection) -> bool:
         """Take ``connection`` out of the pool. Return False if it is in use or closed."""
-        try:
-            self.idle.remove(connection)
-        except (ValueError, IndexError):
+        if not self._remove_idle(connection):
             return False
         return self._now() - connection.idle_since < IDLE_S or self._check(connection, 0.0) is connection
 
     def give_back(self, connection: PostgresConnection) -> None:
-        if connection.must_release_turn and not connection.closed:
-            connection.exchange([release_turn_lock(connection)], UNLOCK_S)
-        super().give_back(connection)
+        if connection.awaits_turn:
+            return
+        try:
+            if connection.must_release_turn and connection.is_reusable and not connection.closed:
+                connection.exchange([release_turn_lock(connection)], UNLOCK_S)
+        finally:
+            super().give_back(connection)
+
+    def end_wait(self, connection: PostgresConnection) -> None:
+        """Give back the connection that a `TurnWait` has kept. It is closed if its result has not come."""
+        connection.awaits_turn = False
+        self.give_back(connection)
 
 
 def release_turn_lock(connection: PostgresConnection) -> Call:
     """Forget the connection's turn lock, and return the call that the caller must send to release it."""
     lock = connection.turn
     assert lock is not None
+    connection.is_reusable = False  # if the call is never sent, only closing the connection releases the lock
     connection.turn, connection.must_release_turn = None, False
     return UNLOCK, (lock.queue, lock.token)
 
@@ -86,7 +96,8 @@ class TurnWaits:
         self._wake = system.wake_socket()
 
     def offer(self, call: Call, timeout_s: float) -> TurnWait | None:
-        if self._turns or timeout_s < WAIT_S or not getattr(self._threads, "waits", False):
+        # The pool has reserved one connection, which a wait that was given up may still occupy.
+        if self._turns or self._busy or timeout_s < WAIT_S or not getattr(self._threads, "waits", False):
             return None
         address, _, nowait, weight, _, capacity, channel, _, tied, *_ = call[1]
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
@@ -104,20 +115,17 @@ class TurnWaits:
             # A connection has only one turn lock. Releasing the old one is safe, since it only serves as a signal.
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
-        if not _waits_for_turn(_text(reply)) and not connection.closed:
+        if len(words := _text(reply).split()) > 4:
+            # This is noted before `finish` makes the connection reusable, or an interruption would leave the lock held.
+            connection.turn = TurnLock(claim or b"", words[4], words[1])
+        if words:
+            self._threads.waits = len(words) > 4
+        if words[5:] not in ([], [b"0"]):
+            connection.awaits_turn = True
+        elif not connection.closed:
             # There is nothing to wait for, but the query was sent. A later wait could take its result for an admission.
             connection.finish(UNLOCK_S)
         return reply
-
-    def entered(self, turn: TurnWait, call: Call, connection: PostgresConnection, reply: bytes) -> bool:
-        _, token, _, _, *more = reply.split()
-        self._threads.waits = bool(more)
-        if more:
-            turn.claim = call[1][1] or b""
-            connection.turn = TurnLock(turn.claim, more[0], token)
-            if _waits_for_turn(reply):
-                turn.connection = connection
-        return turn.connection is not None
 
     def forget(self, turn: TurnWait) -> None:
         if self._turns.get("") is turn:
@@ -143,7 +151,7 @@ class TurnWaits:
     def passing_on(self, call: Call, connection: PostgresConnection) -> Call:
         lock = connection.turn
         assert lock is not None
-        connection.turn = None
+        connection.turn, connection.is_reusable = None, False  # as in `release_turn_lock`
         return PASS_ON, (*call[1], lock.queue, lock.token)
 
     def begin(self, reader: object) -> bool:
@@ -178,7 +186,7 @@ class TurnWaits:
                 result = connection.late_result()
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
-            self._pool.give_back(connection)
+            self._pool.end_wait(connection)
             self._delivering = self._system.thread_id()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
@@ -202,10 +210,8 @@ class TurnWaits:
             due = self._busy.pop(connection, None)
             if due is None:  # another thread has taken it
                 continue
-            if connection.late_result() is not None:
-                self._pool.give_back(connection)
-            elif self._system.monotonic() > due:
-                self._pool.discard(connection)
+            if connection.late_result() is not None or self._system.monotonic() > due:
+                self._pool.end_wait(connection)
             else:
                 self._busy[connection] = due
         if self._pool.closed:
@@ -222,11 +228,6 @@ class TurnWaits:
 
     def close_sockets(self) -> None:
         self._wake.close()
-
-
-def _waits_for_turn(reply: bytes) -> bool:
-    """Return whether the reply to an enter tells the client to block on the claim ahead."""
-    return reply.split()[5:] not in ([], [b"0"])
 
 
 def _text(result: Any) -> bytes:

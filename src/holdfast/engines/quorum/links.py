@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -13,6 +13,7 @@ from ..._transport.redis.nodes.connections import NodeConnections
 from ..._transport.redis.nodes.group import PROGRESS
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unsupported
 from ...model import Turnstile
@@ -26,25 +27,8 @@ MAX_CONNECTIONS = 16
 """How many connections to each node a link pools. Renewals may exceed the limit."""
 
 
-class OneAtATime:
-    """A guard that lets only one thread at a time send requests for a claim."""
-
-    def __init__(self) -> None:
-        self._running: set[str] = set()
-        self._changed = threading.Condition()
-
-    def enter(self, claim_id: str, timeout_s: float) -> bool:
-        """Reserve the claim for this thread. Return False if it is still in use after ``timeout_s``."""
-        with self._changed:
-            if not self._changed.wait_for(lambda: claim_id not in self._running, timeout_s):
-                return False
-            self._running.add(claim_id)
-            return True
-
-    def leave(self, claim_id: str) -> None:
-        with self._changed:
-            self._running.discard(claim_id)
-            self._changed.notify_all()
+CLAIM_IN_USE_S = 0.001
+"""How often a call looks whether an earlier one for its claim has ended. Two seldom meet."""
 
 
 class QuorumLink:
@@ -60,7 +44,7 @@ class QuorumLink:
         self.inbox = secrets.token_hex(8)
         self._nodes = nodes = QuorumNodes(self._targets)
         self._pool = ConnectionPool(MAX_CONNECTIONS, lambda timeout_s: NodeConnections(nodes), "the quorum's nodes")
-        self._claims = OneAtATime()
+        self._calls: list[tuple[str, object]] = []  # each with its claim's id, in the order of their coming
         self._subscribers = QuorumSubscribers(self._targets, self.inbox)
 
     def call(self, request: Request[T], timeout_s: float) -> T:
@@ -73,6 +57,7 @@ class QuorumLink:
             try:
                 replies.append(self._call(request, until, waits=False))
             except HoldfastError as error:
+                raise_interruption(error)
                 replies.append(error)
         return replies
 
@@ -80,50 +65,52 @@ class QuorumLink:
         start, claim_id = request.body.start, request.body.claim_id
         if not claim_id:
             return request.parse(self._run(start, until, waits))
-        if not self._claims.enter(claim_id, max(0.0, until - monotonic())):
-            raise OutcomeUnknown(STILL_RUNNING)
+        call = claim_id, object()
         try:
+            # The rounds of a renewal and a release of one claim must not overlap. As in `ConnectionPool.lend`, no
+            # interruption can leave the call in the list.
+            self._calls.append(call)
+            while next(one for one in self._calls.copy() if one[0] == claim_id) is not call:
+                if monotonic() >= until:
+                    raise OutcomeUnknown(STILL_RUNNING)
+                time.sleep(CLAIM_IN_USE_S)
             return request.parse(self._run(start, until, waits))
         finally:
-            self._claims.leave(claim_id)
+            self._calls.remove(call)
 
     def _run(self, start: Callable[[QuorumNodes], Operation[T]], until: float, waits: bool) -> T:
-        nodes, pool = self._nodes, self._pool
-        connections = pool.take(until - monotonic(), waits=waits)
-        try:
+        def operate(connections: NodeConnections[int]) -> T:
             self._connect(connections, until)
-            operation = nodes.with_readmission(start, lambda: monotonic() >= until)
-            outcome = run(operation, lambda round: self._exchange(connections, round, until))
-        except HoldfastError:
-            pool.give_back(connections)
-            raise
-        except BaseException:
-            pool.discard(connections)
-            raise
-        nodes.has_served = True
-        pool.give_back(connections)
+            operation = self._nodes.with_readmission(start, lambda: monotonic() >= until)
+            return run(operation, lambda round: self._exchange(connections, round, until))
+
+        outcome = self._pool.lend(operate, until - monotonic(), waits)
+        self._nodes.has_served = True
         return outcome
 
     def _connect(self, connections: NodeConnections[int], until: float) -> None:
         """Connect to the nodes that are not connected. Wait for a majority, and briefly for the others."""
         nodes = self._nodes
+        connections.is_reusable = False  # if this is interrupted, a node may count as connecting for ever
         connections.close_outdated()
         connections.wait_connected(0.0)
-        if len(connections.open) == nodes.size:
-            return
-        started = monotonic()
-        missing = [node for node in range(nodes.size) if node not in connections.open]
-        nodes.start_connecting(missing, connections.connect, until - started)
-        while connections.connecting:
-            stop = nodes.connect_until(len(connections.open), connections.connecting, started, until)
-            left_s = stop - monotonic()
-            if left_s <= 0 or not connections.wait_connected(left_s):
-                return
+        if len(connections.open) < nodes.size:
+            started = monotonic()
+            missing = [node for node in range(nodes.size) if node not in connections.open]
+            nodes.start_connecting(missing, connections.connect, until - started)
+            while connections.connecting:
+                left_s = (
+                    nodes.connect_until(len(connections.open), connections.connecting, started, until) - monotonic()
+                )
+                if left_s <= 0 or not connections.wait_connected(left_s):
+                    break
+        connections.is_reusable = True
 
     def _exchange(self, connections: NodeConnections[int], round: QuorumRound, until: float) -> list[Any]:
         """Send the requests of a round. Return each node's reply, or None if it has not come in time."""
         nodes = self._nodes
         received = RoundReplies(nodes, round, monotonic, until)
+        connections.is_reusable = False  # if this is interrupted, the requests noted may not match the replies to come
         for node, body in round.bodies.items():
             error = connections.send(node, (body,)) if node in connections.open else nodes.all[node].error
             if error is not None:
@@ -133,6 +120,7 @@ class QuorumLink:
                 if index != PROGRESS:
                     received.add(node, reply)
         connections.end_round()
+        connections.is_reusable = True
         return received.replies
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:

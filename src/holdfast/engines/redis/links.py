@@ -9,7 +9,6 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from ..._transport import connection_pool
 from ..._transport.connection_pool import ConnectionPool
 from ..._transport.operations import ParallelOperations, as_operation, run
 from ..._transport.redis.connections import RedisConnection
@@ -28,6 +27,7 @@ from ..._transport.redis.protocol import (
 )
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
@@ -118,36 +118,17 @@ class RedisLink(RedisLinkBase):
         body = request.body
         if callable(body):
             return request.parse(self._run(body(), timeout_s))
-        pool = self._pool
-        try:
-            # This is quicker than `pool.take`, and the pool nearly always has a recently used connection.
-            connection = pool.idle.pop()
-            if monotonic() - connection.idle_since >= connection_pool.IDLE_S:
-                pool.idle.append(connection)
-                connection = pool.take(timeout_s)
-        except IndexError:
-            connection = pool.take(timeout_s)
-        try:
+
+        def ask(connection: RedisConnection) -> Any:
             reply = connection.ask(body if type(body) is bytes else body.ready or body.by_sha(), timeout_s)
             if type(reply) is ErrorReply or reply == getattr(body, "refusal", None):
-                reply = self._ask_again(connection, body, reply, timeout_s)
-        except BaseException:
-            pool.discard(connection)
-            raise
-        pool.give_back(connection)
+                return _ask_again(connection, body, reply, timeout_s)
+            return reply
+
+        reply = self._pool.lend(ask, timeout_s)
         if isinstance(reply, (bytes, int)):
             return request.parse(reply)
         return self._result(request, reply)
-
-    def _ask_again(self, connection: RedisConnection, body: Any, reply: Any, timeout_s: float) -> Any:
-        for _ in range(MAX_RESENDS):
-            if is_unknown_script(reply):
-                reply = connection.ask(body.by_text(), timeout_s)
-            if (other := following(body, reply)) is None:
-                break
-            body = other
-            reply = connection.ask(body.by_sha(), timeout_s)
-        return reply
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not any(callable(one.body) for one in requests):
@@ -167,24 +148,10 @@ class RedisLink(RedisLinkBase):
         if not bodies:
             return []
         try:
-            connection = self._pool.take(timeout_s, waits=waits)
-        except HoldfastError as error:
+            return self._pool.lend(lambda connection: _exchange(connection, list(bodies), timeout_s), timeout_s, waits)
+        except HoldfastError as error:  # `_exchange` returns its errors, so nothing was sent
+            raise_interruption(error)
             return [error] * len(bodies)
-        try:
-            replies = connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
-            bodies = list(bodies)
-            for _ in range(MAX_RESENDS):
-                again = to_resend(bodies, replies)
-                if not again or connection.closed:
-                    break
-                payload = pack_with_sources([bodies[i] for i in again])
-                for i, reply in zip(again, connection.exchange(payload, len(again), timeout_s), strict=True):
-                    replies[i] = reply
-        except BaseException:
-            self._pool.discard(connection)
-            raise
-        self._pool.give_back(connection)
-        return replies
 
     def _run(self, operation: Any, timeout_s: float) -> Any:
         until = monotonic() + timeout_s
@@ -254,3 +221,26 @@ class RedisLink(RedisLinkBase):
         if self._subscriber is not None and self._subscriber.connection is not None:
             self._subscriber.connection.close()
         self._start()
+
+
+def _ask_again(connection: RedisConnection, body: Any, reply: Any, timeout_s: float) -> Any:
+    for _ in range(MAX_RESENDS):
+        if is_unknown_script(reply):
+            reply = connection.ask(body.by_text(), timeout_s)
+        if (other := following(body, reply)) is None:
+            break
+        body = other
+        reply = connection.ask(body.by_sha(), timeout_s)
+    return reply
+
+
+def _exchange(connection: RedisConnection, bodies: list[Any], timeout_s: float) -> list[Any]:
+    replies = connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
+    for _ in range(MAX_RESENDS):
+        again = to_resend(bodies, replies)
+        if not again or connection.closed:
+            break
+        payload = pack_with_sources([bodies[i] for i in again])
+        for i, reply in zip(again, connection.exchange(payload, len(again), timeout_s), strict=True):
+            replies[i] = reply
+    return replies

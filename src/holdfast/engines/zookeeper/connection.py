@@ -17,6 +17,8 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Any
 
+from ..._util.interruptions import raise_interruption
+
 # kazoo has no type annotations.
 _client: Any = import_module("kazoo.client")
 _connection: Any = import_module("kazoo.protocol.connection")
@@ -148,6 +150,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         lock: Any = self._writing
         try:
             lock.acquire()
+            self._finish_write()
             queue = self.client._queue
             if not self._open or queue or self._unsent:
                 queue.extend(requests)
@@ -159,8 +162,10 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             return True
         finally:
             # A signal handler that interrupted this method may already have released the lock.
-            with contextlib.suppress(RuntimeError):
+            try:  # noqa: SIM105  # an interruption could come within `contextlib.suppress`, before the release
                 lock.release()
+            except RuntimeError:
+                pass
 
     def _wake(self, count: int) -> None:
         """Wake kazoo's I/O thread for ``count`` queued requests."""
@@ -192,13 +197,18 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         return _SocketWrite(entries, b"".join(messages), send, xid)
 
     def _finish_write(self) -> None:
+        """Finish the write that was begun last. Each writer calls this first, since an exception may have ended one.
+
+        Otherwise its request ids would be used again, and kazoo would pass their replies to the wrong requests.
+        """
         write = self._write_begun
         if write is None:
             return
         self.client._pending.extend(write.entries)
-        # Errors can be ignored here: if the socket is broken, the next read reports it.
-        with contextlib.suppress(OSError):
+        try:
             write.sent.extend(write.sending)
+        except OSError as error:  # if the socket is broken, the next read reports it
+            raise_interruption(error)
         unsent = write.data[sum(write.sent) :]
         if self._write_begun is write:
             self._write_begun, self._unsent, self._xid = None, unsent, write.xid
@@ -206,8 +216,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     def stop_writing(self) -> None:
         """Stop sending on this socket. Later requests are held until kazoo has reconnected."""
         with self._writing:
-            self._open = False
-            self._unsent = b""
+            self._open, self._unsent, self._write_begun = False, b"", None
 
     def _expand_client_hosts(self) -> Any:
         base: Any = super()
@@ -254,6 +263,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
 
     def _send_request(self, read_timeout: float, connect_timeout: float) -> None:
         with self._writing:
+            self._finish_write()
             queue = self.client._queue
             requests: list[tuple[Any, ReplySlot]] = []
             while queue and type(queue[0][1]) is ReplySlot:
@@ -269,6 +279,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
 
     def _write_unsent(self, timeout: float) -> None:
         with self._writing:
+            self._finish_write()
             unsent = self._unsent
         if unsent:
             write: Any = self._write
@@ -322,7 +333,8 @@ def post(client: Any, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
         return
     try:
         client._connection.post(requests)
-    except (AttributeError, OSError):  # the connection is being closed
+    except (AttributeError, OSError) as error:  # the connection is being closed
+        raise_interruption(error)
         for _, slot in requests:
             slot.set_exception(_exceptions.ConnectionClosedError())
 

@@ -34,8 +34,8 @@ class StoreConnections:
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], StoreMap]) -> None:
         self.closed = False
+        self.is_reusable = True
         self.idle_since = 0.0
-        self.until = 0.0  # when the current operation times out
         self._servers, self._newer_map = servers, newer_map
         self._redis: NodeConnections[str] | None = None
         self._pack: Callable[..., PackedRequest]
@@ -43,26 +43,26 @@ class StoreConnections:
         self._replies: dict[str, NodeReplies] = {}
         self._unsent: set[str] = set()  # nodes whose requests cannot be sent until their connection is open
 
-    def exchange(self, step: Round | FetchNewMap) -> Any:
+    def exchange(self, step: Round | FetchNewMap, until: float) -> Any:
         """Return the answers to a round, or the map for `FetchNewMap`."""
         if type(step) is FetchNewMap:
             return self._newer_map(step.epoch)
         assert type(step) is Round
-        progress = RoundProgress(step, self._servers.health, self.until)
-        try:
-            self._send(progress, step.requests)
-            while not progress.is_over():
-                requests = progress.hedge()
-                if requests:
-                    self._send(progress, requests)
-                else:
-                    self._receive(progress, progress.wait_s())
-            progress.finish(self._silent_s)
-        finally:
-            if self._redis is not None:
-                self._redis.end_round()
-            self._replies.clear()  # free the memory of large values
-            self._unsent.clear()
+        progress = RoundProgress(step, self._servers.health, until)
+        self.is_reusable = False  # if this is interrupted, the requests noted may not match the replies to come
+        self._send(progress, step.requests)
+        while not progress.is_over():
+            requests = progress.hedge()
+            if requests:
+                self._send(progress, requests)
+            else:
+                self._receive(progress, progress.wait_s())
+        progress.finish(self._silent_s)
+        if self._redis is not None:
+            self._redis.end_round()
+        self._replies.clear()  # free the memory of large values
+        self._unsent.clear()
+        self.is_reusable = True
         return progress.answers
 
     def _silent_s(self, node: str) -> float:
@@ -112,8 +112,7 @@ class StoreConnections:
             if not waits_for_replies:
                 return
             wait_s = min(wait_s, CHECK_CONNECTING_S)
-        only = next(iter(pending)) if len(pending) == 1 and not redis.connecting else None
-        for node, index, reply in redis.receive(wait_s, only):
+        for node, index, reply in redis.receive(wait_s):
             if index >= 0:
                 replies = self._replies[node]
                 if replies.receive(index, reply):
@@ -178,19 +177,9 @@ class StoreLink:
         then.
         """
         descriptors.check()
-        pool = self._pool
-        connections = pool.take(until - monotonic())
-        connections.until = until
-        try:
-            result = run(operation, connections.exchange)
-        except HoldfastError:
-            pool.give_back(connections)
-            raise
-        except BaseException:
-            pool.discard(connections)
-            raise
-        pool.give_back(connections)
-        return result
+        return self._pool.lend(
+            lambda connections: run(operation, lambda step: connections.exchange(step, until)), until - monotonic()
+        )
 
     def catch_up(self) -> None:
         """Read the replies that came after a quorum's, on idle connections. They may show that a node refused

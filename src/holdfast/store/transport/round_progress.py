@@ -10,6 +10,7 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from ..._util.interruptions import raise_interruption
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data import marker
 from ..data.record import GRACE_MS
@@ -214,6 +215,7 @@ class NodeReplies:
             try:
                 answer = packed.parse(replies if count == len(replies) else replies[start : start + count])
             except HoldfastError as error:
+                raise_interruption(error)
                 answer = error
             start += count
             if type(answer) is RecordsReply or type(answer) is ValuesReply:

@@ -35,7 +35,8 @@ def test_a_forked_child_abandons_its_connections_and_does_not_close_them() -> No
     """Closing would wait for a thread of the parent that was reading a reply."""
     with mock.patch("holdfast.engines.document.stores.http_client.HttpConnection") as connect:
         store = ConsulStore("consul://127.0.0.1:1")
-        store._http._pool.take(1.0)
+        connect.return_value.closed = False
+        store._http._pool.lend(lambda connection: None, 1.0)
         store.abandon()
     assert connect.return_value.method_calls == [mock.call.abandon()]
 

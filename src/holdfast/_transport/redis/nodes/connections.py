@@ -18,10 +18,11 @@ from typing import Any, Generic
 
 from ...._util import descriptors
 from ...._util.clock import monotonic
+from ...._util.interruptions import raise_interruption
 from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...tls import reason
-from ..connections import RedisConnection, outcome_unknown
+from ..connections import RedisConnection, is_not_ready, outcome_unknown
 from ..protocol import ErrorReply, ScriptCall, bulk, is_unknown_script
 from .group import LOST, NOT_CONNECTED, PROGRESS, K, NodeGroup
 from .handshake import greeting, identify
@@ -98,17 +99,16 @@ class NodeConnection(RedisConnection, Generic[K]):
             while self.unsent:
                 self.unsent = self.unsent[self.sock.send(self.unsent) :]
         except OSError as error:
-            if not _is_not_ready(error):
+            if not is_not_ready(error):
                 raise
 
-    def receive(self, round: int, wait_s: float = 0.0) -> list[tuple[K, int, Any]]:
-        """Return the replies of ``round`` as ``(node, index in the batch, reply)``, waiting up to ``wait_s`` for data.
+    def receive(self, round: int) -> list[tuple[K, int, Any]]:
+        """Return the replies of ``round`` that have arrived, as ``(node, index in the batch, reply)``.
 
         Replies of earlier rounds go to `NodeGroup.late_reply`. Raises OSError if the connection is lost.
         """
+        # This never waits: a socket's timeout would look like a signal handler's TimeoutError, which can lose data.
         replies: list[tuple[K, int, Any]] = []
-        if wait_s > 0:
-            self.sock.settimeout(wait_s)
         try:
             while True:
                 data = self.sock.recv(65536)
@@ -129,15 +129,10 @@ class NodeConnection(RedisConnection, Generic[K]):
                         self._group.late_reply(reply)
                 if len(data) < 65536 and not getattr(self.sock, "pending", int)():
                     return replies
-                if wait_s > 0:
-                    self.sock.settimeout(0)
         except OSError as error:
-            if not isinstance(error, TimeoutError) and not _is_not_ready(error):
+            if not is_not_ready(error):
                 raise
             return replies
-        finally:
-            if wait_s > 0:
-                self.sock.settimeout(0)
 
     def _resend_if_script_unknown(
         self, request: Any, index: int, request_round: int, round: int, reply: ErrorReply
@@ -159,12 +154,6 @@ class NodeConnection(RedisConnection, Generic[K]):
         return monotonic() - self.received_at if self.unanswered else 0.0
 
 
-def _is_not_ready(error: OSError) -> bool:
-    """Return whether an error of a non-blocking socket only means that it is not ready yet."""
-    tls = ("SSLWantReadError", "SSLWantWriteError")
-    return isinstance(error, (BlockingIOError, InterruptedError)) or type(error).__name__ in tls
-
-
 class NodeConnections(Generic[K]):
     """The connections to several Redis servers, at most one to each, used by one thread at a time."""
 
@@ -172,6 +161,7 @@ class NodeConnections(Generic[K]):
         self.open: dict[K, NodeConnection[K]] = {}
         self.connecting: set[K] = set()
         self.closed = False
+        self.is_reusable = True
         self.idle_since = monotonic()
         self._group, self._generations = group, group.generations
         self._round = 0
@@ -248,16 +238,14 @@ class NodeConnections(Generic[K]):
             self._is_writing = True
         return None
 
-    def receive(self, wait_s: float, only: K | None = None) -> list[tuple[K, int, Any]]:
-        """Wait up to ``wait_s`` for replies from all nodes, or from ``only``.
+    def receive(self, wait_s: float) -> list[tuple[K, int, Any]]:
+        """Wait up to ``wait_s`` for replies from any node.
 
         Return a list of ``(node, index, reply)``. ``index`` is the request's position in its batch, `LOST` or
         `PROGRESS`.
         """
         if self._is_writing:
             self._is_writing = self._watch_writers()
-        elif only is not None:
-            return self._read(only, wait_s)
         received: list[tuple[K, int, Any]] = []
         for key, events in self._selector.select(wait_s):
             node: K = key.data
@@ -270,14 +258,14 @@ class NodeConnections(Generic[K]):
                     continue
                 received.append((node, PROGRESS, False))
             if connection is not None and events & selectors.EVENT_READ:
-                received += self._read(node, 0.0)
+                received += self._read(node)
         return received
 
-    def _read(self, node: K, wait_s: float) -> list[tuple[K, int, Any]]:
+    def _read(self, node: K) -> list[tuple[K, int, Any]]:
         connection = self.open[node]
         received_at = connection.received_at
         try:
-            replies = connection.receive(self._round, wait_s)
+            replies = connection.receive(self._round)
         except (OSError, OutcomeUnknown) as error:
             return [(node, LOST, self._lose(node, error))]
         if connection.unsent:
@@ -296,7 +284,7 @@ class NodeConnections(Generic[K]):
         return any_unsent
 
     def end_round(self) -> None:
-        """Stop waiting for the replies to the current batch."""
+        """Stop waiting for the replies to the current batch. Those that come later are known by their round."""
         self._round += 1
 
     def silent_s(self, node: K) -> float:
@@ -312,6 +300,7 @@ class NodeConnections(Generic[K]):
 
     def _lose(self, node: K, error: Exception) -> OutcomeUnknown:
         connection = self._close(node)
+        raise_interruption(error)  # or the other nodes' replies would hide a time limit's TimeoutError
         unknown = outcome_unknown(connection.where, error)
         if isinstance(error, TimeoutError):
             self._group.timed_out(node, unknown)

@@ -18,6 +18,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 from ...._transport.connection_pool import ConnectionPool
 from ...._transport.tls import reason
 from ...._util.clock import monotonic
+from ...._util.interruptions import raise_interruption
 from ...._util.secret_url import SecretUrl
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ..store import Throttled
@@ -128,18 +129,19 @@ class HttpClient:
         """
         until = monotonic() + timeout_s
         self._prepare(timeout_s)
-        pool = self._pool  # `close` may replace it meanwhile
-        connection = pool.take(max(0.001, until - monotonic()), waits=not waits)
-        try:
-            if waits:
-                self._waiting.add(connection)
-            return self.finish(connection, connection.start(method, path, body, accept, until - monotonic()))
-        except BaseException:  # after an interrupt, the reply may still arrive on this connection
-            connection.close()
-            raise
-        finally:
-            self._waiting.discard(connection)
-            pool.give_back(connection)
+
+        def send(connection: HttpConnection) -> HttpReply:
+            try:
+                if waits:
+                    self._waiting.add(connection)
+                return self.finish(connection, connection.start(method, path, body, accept, until - monotonic()))
+            except OSError:
+                connection.close()  # the pool then closes the idle ones too
+                raise
+            finally:
+                self._waiting.discard(connection)
+
+        return self._pool.lend(send, max(0.001, until - monotonic()), not waits)
 
     def finish(self, connection: HttpConnection, response: http.client.HTTPResponse) -> HttpReply:
         """Read the rest of a response, and note the pause that it asks for."""
@@ -147,6 +149,7 @@ class HttpClient:
             reply = HttpReply(response.status, response.headers, response.read())
         except http.client.HTTPException as error:
             raise ConnectionError(f"the reply was cut off: {error!r}") from error
+        connection.is_reusable = True
         if response.will_close:
             connection.close()
         if reply.status >= 400 and reply.pause_s:
@@ -207,6 +210,7 @@ class HttpConnection:
 
     def __init__(self, service: str, access: HttpAccess, timeout_s: float) -> None:
         self.closed = False
+        self.is_reusable = True
         self.idle_since = monotonic()
         self._access = access
         url, host, port = _split(access.server, service, ("https", "http"))
@@ -237,6 +241,7 @@ class HttpConnection:
 
     def start(self, method: str, path: str, body: Any, accept: str, timeout_s: float) -> http.client.HTTPResponse:
         """Send a request, and return the response as soon as its headers have arrived."""
+        self.is_reusable = False  # until `HttpClient.finish`, or the next request would get this one's response
         self._socket.settimeout(max(0.001, timeout_s))
         headers = {"Accept": accept or "application/json", "User-Agent": "holdfast", **self._access.headers()}
         text = None if body is None else json.dumps(body).encode()
@@ -269,7 +274,8 @@ class HttpConnection:
             with selectors.DefaultSelector() as selector:
                 selector.register(self._socket, selectors.EVENT_READ)
                 return not selector.select(0)
-        except (OSError, ValueError):
+        except (OSError, ValueError) as error:
+            raise_interruption(error)
             return False
 
     def interrupt(self) -> None:

@@ -19,6 +19,7 @@ from pymysql.constants import CLIENT, CR, ER  # type: ignore[import-untyped]
 from ....._transport.connection_pool import IDLE_S
 from ....._util import descriptors
 from ....._util.clock import monotonic
+from ....._util.interruptions import raise_interruption
 from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ...store import Throttled
 
@@ -34,6 +35,7 @@ CLUSTERS = {
 }
 """The variables that show a cluster with several primaries, and what makes a node catch up before each statement."""
 
+ANSWERS = (ER.DUP_ENTRY, ER.NO_SUCH_TABLE)
 ROLLED_BACK = (ER.LOCK_DEADLOCK, ER.LOCK_WAIT_TIMEOUT, 3101)
 TOO_MANY = (ER.CON_COUNT_ERROR, ER.TOO_MANY_USER_CONNECTIONS, ER.USER_LIMIT_REACHED)
 WRONG_SERVER = (ER.OPTION_PREVENTS_STATEMENT, 1792, 1836, ER.UNKNOWN_COM_ERROR)
@@ -91,7 +93,7 @@ class MySqlConnection:
     """A connection for one thread at a time. ``settings`` are for PyMySQL, ``where`` and ``table`` for messages."""
 
     def __init__(self, settings: dict[str, Any], where: str, table: str, timeout_s: float) -> None:
-        self.closed = False
+        self.closed = self.is_reusable = False
         self._where = where
         self._table = table
         self._pid = os.getpid()
@@ -126,15 +128,17 @@ class MySqlConnection:
     def send(self, statement: str, values: Sequence[str], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
         """Run an SQL statement. Return the number of rows that it found or changed, and the rows."""
         self._connection._read_timeout = self._connection._write_timeout = max(0.01, timeout_s)
+        self.is_reusable = False  # if this is interrupted, half a request may have been sent, or the reply still come
         try:
             with self._connection.cursor() as cursor:
-                count = cursor.execute(statement % tuple(map(self._literal, values)))
-                return count, cursor.fetchall()
-        except pymysql.err.MySQLError:
+                result = cursor.execute(statement % tuple(map(self._literal, values))), cursor.fetchall()
+        except pymysql.err.MySQLError as error:
+            raise_interruption(error)  # PyMySQL takes a time limit's TimeoutError for a lost connection
+            # Only the server has these numbers, and its error ends the reply.
+            self.is_reusable = number_of(error) in ANSWERS or self._refusal(error) is not None
             raise
-        except BaseException:  # after an interrupt, half a request may have been sent, or the reply may still arrive
-            self.abandon()
-            raise
+        self.is_reusable = True
+        return result
 
     def _literal(self, value: str) -> str:
         # PyMySQL's escaping is slow on JSON, since it escapes every double quote.
@@ -187,7 +191,7 @@ class MySqlConnection:
 
     def close(self) -> None:
         """Send the quit command, without which the server counts the connection as aborted, and close it."""
-        if not self.closed and self._pid == os.getpid():
+        if self.is_reusable and not self.closed and self._pid == os.getpid():
             self.closed, self._connection._write_timeout = True, 0.1
             with contextlib.suppress(pymysql.err.MySQLError, OSError):
                 self._connection.close()

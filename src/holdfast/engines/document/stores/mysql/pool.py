@@ -30,7 +30,7 @@ class ShrinkingPool(ConnectionPool[MySqlConnection]):
 
     def give_back(self, connection: MySqlConnection) -> None:
         super().give_back(connection)
-        if self.idle and self._shrinking.acquire(blocking=False):
+        if self._idle and self._shrinking.acquire(blocking=False):
             try:
                 threading.Thread(target=self._shrink, name="holdfast-mysql-idle", daemon=True).start()
             except RuntimeError:  # the interpreter is ending, or is out of threads
@@ -41,12 +41,12 @@ class ShrinkingPool(ConnectionPool[MySqlConnection]):
             with contextlib.suppress(queue.Empty):
                 self._closing.get(SPARE_S)
             descriptors.check()
-            with contextlib.suppress(IndexError, ValueError, RuntimeError):  # none is left, or another thread took one
-                while monotonic() - (oldest := self.idle[0]).idle_since > (SPARE_S if len(self.idle) > 1 else LAST_S):
-                    self.idle.remove(oldest)
+            for oldest in list(self._idle):
+                is_due = monotonic() - oldest.idle_since > (SPARE_S if len(self._idle) > 1 else LAST_S)
+                if is_due and self._remove_idle(oldest):  # another thread may have taken it
                     self.discard(oldest)
             self._shrinking.release()
-            if not self.idle or not self._shrinking.acquire(blocking=False):
+            if not self._idle or not self._shrinking.acquire(blocking=False):
                 return
 
     def close(self) -> None:

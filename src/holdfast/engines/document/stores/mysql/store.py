@@ -123,13 +123,8 @@ class MySqlStore(DocumentStore):
 
     def _send(self, statement: str, values: Sequence[str], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
         until = monotonic() + timeout_s
-        pool = self._pool  # `close()` may replace it during this call
-        connection = pool.take(timeout_s)
-        try:
-            if not connection.is_fresh():  # the pool checks only connections that were idle
-                pool.discard_idle()
-                pool.discard(connection)
-                connection = pool.take(max(0.0, until - monotonic()))
+
+        def send(connection: MySqlConnection) -> tuple[int, Sequence[tuple[Any, ...]]]:
             if connection.is_read_only and not statement.startswith(("SELECT", "SHOW")):
                 connection.close()
                 raise Unavailable(f"MySQL at {self.where} is read-only; holdfast needs the primary, not a replica")
@@ -147,8 +142,10 @@ class MySqlStore(DocumentStore):
                 f"the table {self.table} at {self.where} is missing again just after it was created: something "
                 "keeps dropping it"
             )
-        finally:
-            pool.give_back(connection)
+
+        # The pool checks only connections that were idle. After a closed one, it opens a new one.
+        result = self._pool.lend(lambda one: send(one) if one.is_fresh() else one.close(), timeout_s)
+        return result or self._pool.lend(send, until - monotonic())
 
     def _create_table(self, connection: MySqlConnection, until: float) -> None:
         command = " ".join(CREATE.format(table=f"`{self.table}`").split())

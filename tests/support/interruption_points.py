@@ -1,0 +1,45 @@
+"""Interruptions by a real signal, at each of the places where CPython can run a handler."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Callable
+from opcode import opmap
+from types import FrameType
+from typing import Any, Self
+
+from tests.support.signal_handlers import OURS
+
+
+class SignalAt:
+    """Runs ``handler`` for a signal once in a ``with`` block, at the place with this number.
+
+    The places are the beginnings of functions and the returns from C code, in files whose path starts with ``within``.
+    """
+
+    def __init__(self, number: int, handler: Callable[[], object], within: str | tuple[str, ...] = OURS) -> None:
+        self._left, self._handler, self._within = number, handler, within
+        self.where = ""  # where the signal came; empty if the block had fewer places
+
+    def __enter__(self) -> Self:
+        self._before = signal.signal(signal.SIGUSR1, lambda *_: self._handler())
+        sys.setprofile(self._on_event)
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        sys.setprofile(None)
+        signal.signal(signal.SIGUSR1, self._before)
+
+    def _on_event(self, frame: FrameType, event: str, arg: Any) -> None:
+        code = frame.f_code
+        # A generator that is closed, or a coroutine that goes on after an await, does not look for signals.
+        begins = event == "call" and code.co_code[frame.f_lasti] == opmap["RESUME"]
+        begins = begins and code.co_code[frame.f_lasti + 1] & 3 < 2
+        # Python ignores the exceptions of the callback by which `descriptors` forgets a collected socket.
+        is_ours = code.co_filename.startswith(self._within) and not code.co_filename.endswith("descriptors.py")
+        if (begins or event == "c_return") and is_ours:
+            self._left -= 1
+            if self._left == -1:
+                self.where = f"{code.co_filename}:{frame.f_lineno}"
+                signal.raise_signal(signal.SIGUSR1)
