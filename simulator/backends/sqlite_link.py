@@ -126,7 +126,7 @@ class SqliteLink:
         return cast(T, outcome)
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
-        return await self.in_thread(partial(self._client.call, request, 0.0, wait=False), timeout_s)
+        return await self.in_thread(partial(self._client.call, request, 0.0), timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         now = self._machine.clock.now

@@ -125,13 +125,13 @@ class System(OperatingSystem):
     def new_inbox(self) -> str:
         return self._inbox
 
-    def database(self, creates: bool) -> Connection:
+    def database(self, creates: bool) -> Any:
         return Connection(self._machine)
 
     def has_folder(self) -> bool:
         return True
 
-    def show_alive(self, inbox: str) -> LockFile:
+    def show_alive(self, inbox: str) -> Any:
         return LockFile(self._machine, self._process, inbox)
 
     def liveness_check(self) -> Callable[[str], bool]:
@@ -172,7 +172,7 @@ class Connection:
     def is_open(self) -> bool:
         return self.file != NO_FILE
 
-    def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
+    def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
         machine = self._machine
         db = machine.db
         if machine.writer is not None:

@@ -107,6 +107,8 @@ def test_a_long_log_is_moved_into_the_file_but_not_during_another_checkpoint(
     path: Path, file: SqliteFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "LOG_BYTES", 1 << 16)
+    monkeypatch.setattr(database, "LOG_CHECK_S", 0.0)
+    file._log_check_at = 0.0
     locks = FileLocks.on(path)
     locks.take(CHECKPOINT, "another")
     file.run(lambda db: db.execute("INSERT INTO entry VALUES ('cell', '', zeroblob(1 << 20))"), 30.0)

@@ -72,7 +72,7 @@ class AsyncSqliteLink:
             await asyncio.sleep(0)
             self._calls_left = CALLS_IN_A_ROW
         self._calls_left -= 1
-        return self._process.call(request, 0.0, wait=False)
+        return self._process.call(request, 0.0)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         listener = self._process.listener

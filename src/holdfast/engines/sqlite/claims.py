@@ -62,11 +62,6 @@ class StoredTurnstile(NamedTuple):
 class ClaimsTransaction:
     """A transaction that changes queues."""
 
-    __slots__ = (
-        "_all_others", "alive", "check_alive", "clients", "db", "inbox", "now", "outbox", "prefix", "tokens_us",
-        "watches",
-    )  # fmt: skip
-
     def __init__(
         self,
         db: sqlite3.Connection,

@@ -11,29 +11,18 @@ from __future__ import annotations
 
 import functools
 import sys
-import time
 from pathlib import Path
 
-from ..._util.clock import wall
+from ..._util import clock
 from ...errors import Unsupported
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
-if sys.platform == "linux":
+now = clock.now if sys.platform in ("linux", "darwin") else clock.wall
+"""The seconds since this machine started, including the time during which it was suspended.
 
-    def now() -> float:
-        """Return the seconds since this machine started, including the time during which it was suspended."""
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-elif sys.platform == "darwin":  # on macOS, CLOCK_MONOTONIC does not stop while the machine sleeps
-
-    def now() -> float:
-        """Return the seconds since this machine started, including the time during which it was suspended."""
-        return time.clock_gettime(time.CLOCK_MONOTONIC)
-
-else:
-    # On systems other than Linux and macOS, only the wall clock is guaranteed to be the same in all processes.
-    now = wall
+On other systems than these two, only the wall clock is guaranteed to be the same in all processes.
+"""
 
 
 @functools.cache

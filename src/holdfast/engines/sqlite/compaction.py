@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-import time
 from pathlib import Path
 
-from ..._util.clock import monotonic
 from .file_locks import CHECKPOINT, TRANSACTION, FileBusy, FileLocks, while_busy
 
 FREE_BYTES = 1 << 20
@@ -43,6 +41,4 @@ def shrink(connection: sqlite3.Connection) -> None:
     if free >= FREE_BYTES and total - free <= USED_BYTES:
         with contextlib.suppress(sqlite3.OperationalError):  # VACUUM fails while other connections use the file.
             connection.execute("VACUUM")
-            until = monotonic() + BUSY_S
-            while connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0] and monotonic() < until:
-                time.sleep(0.02)  # Another thread or process is running a checkpoint, so try again shortly.
+            connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")

@@ -31,9 +31,11 @@ FILE_CHECK_S = 1.0
 CHECKPOINT_EVERY = 200
 """A process runs a checkpoint after this many transactions, to copy SQLite's write-ahead log into the database file. A
 transaction adds about five pages to that log.
+"""
 
-If the log outgrows `LOG_BYTES` all the same, as with processes that run fewer transactions, each transaction is
-followed by a checkpoint, and waits for it.
+LOG_CHECK_S = 0.01
+"""How often to check whether the log has outgrown `LOG_BYTES` all the same, as with processes that run fewer
+transactions. Then the caller waits for a checkpoint, since the log starts anew only if no write comes in between.
 """
 
 MAX_ATTEMPTS = 20
@@ -51,7 +53,7 @@ class SqliteFile(ProcessConnection):
         super().__init__(path)
         self._creates = creates
         self.file = NO_FILE
-        self._check_at = 0.0
+        self._check_at = self._log_check_at = 0.0
         self._commits = 0
 
     @property
@@ -70,17 +72,17 @@ class SqliteFile(ProcessConnection):
         """Whether the calling thread is already in a transaction, as when a signal handler has interrupted one."""
         return self._lock._is_owned()  # type: ignore[no-any-return]
 
-    def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
+    def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
         """Run ``work(connection)`` in a SQLite transaction, commit, and return its result.
 
         ``work`` may run more than once. If a signal handler or finalizer needs the same connection meanwhile, the
         transaction is rolled back and repeated.
 
-        Raises `FileBusy` if the database stays locked for ``timeout_s`` seconds. The keyword argument ``wait=False``
-        makes it raise at once. Raises `OutcomeUnknown` if the commit failed.
+        Raises `FileBusy` if the database stays locked for ``timeout_s`` seconds. Raises `OutcomeUnknown` if the
+        commit failed.
         """
-        result = while_busy(lambda left_s: self._run_locked(work, left_s), timeout_s if wait else 0.0)
-        is_overdue = self._log_bytes() > LOG_BYTES
+        result = while_busy(lambda left_s: self._run_locked(work, left_s), timeout_s)
+        is_overdue = self._is_log_too_long()
         if is_overdue or self._commits >= CHECKPOINT_EVERY:
             self._commits = 0
             # Always in a thread, where no interruption can leave `CHECKPOINT` locked.
@@ -91,11 +93,12 @@ class SqliteFile(ProcessConnection):
                     checkpoint.join()
         return result
 
-    def _log_bytes(self) -> int:
-        try:
-            return os.stat(self._log_path).st_size
-        except OSError:
-            return 0
+    def _is_log_too_long(self) -> bool:
+        if (now := monotonic()) >= self._log_check_at:
+            self._log_check_at = now + LOG_CHECK_S
+            with contextlib.suppress(OSError):
+                return os.stat(self._log_path).st_size > LOG_BYTES
+        return False
 
     def _run_locked(self, work: Callable[[sqlite3.Connection], T], wait_s: float) -> T:
         lock = self._lock

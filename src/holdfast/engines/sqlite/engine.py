@@ -115,7 +115,7 @@ class SqliteEngine:
         """
         self.system = OperatingSystem(self.path)
         self.clock: Callable[[], float] = clock.now
-        self.tokens_us: Callable[[], float] = _wall_us
+        self.tokens_us: Callable[[], float] = lambda: wall() * 1e6
 
     @classmethod
     def from_url(cls, url: str, namespace: str = "") -> SqliteEngine:
@@ -211,7 +211,3 @@ class SqliteEngine:
 
 def _renew(items: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
     return in_transaction("renew", lambda tx: tx.renew(items))
-
-
-def _wall_us() -> float:
-    return wall() * 1e6

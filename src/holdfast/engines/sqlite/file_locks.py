@@ -94,27 +94,24 @@ class FileLocks:
     def on(path: Path) -> FileLocks:
         """Return the locks on a file in WAL mode, with `FILE_IN_USE`. Raises `FileBusy` or `Unavailable`."""
         locks = _by_file.setdefault(file_at(path), FileLocks(path))
-        if sys.platform == "linux":
-            if not locks._files:
-                locks._open(str(path), os.O_RDWR)
-            locks._lock(0, fcntl.F_RDLCK, FILE_IN_USE)
+        if not locks._files:
+            locks._open(str(path), os.O_RDWR)
+        locks._lock(0, "F_RDLCK", FILE_IN_USE)
         return locks
 
     def keep_index(self) -> None:
         """Lock `INDEX_IN_USE`. A connection must have read first, since only the first one rebuilds a stale index."""
-        if sys.platform == "linux":
-            if not self._has_index:
-                self._open(f"{os.path.realpath(self._path)}-shm", os.O_RDONLY)
-                self._has_index = True
-            self._lock(-1, fcntl.F_RDLCK, INDEX_IN_USE)
+        if not self._has_index:
+            self._open(f"{os.path.realpath(self._path)}-shm", os.O_RDONLY)
+            self._has_index = True
+        self._lock(-1, "F_RDLCK", INDEX_IN_USE)
 
     def take(self, byte: int, owner: object) -> None:
         """Lock ``byte`` for ``owner``, or raise `FileBusy`. Call `release` in either case."""
         # The kernel does not tell this process's connections apart.
         if self._owners.setdefault(byte, owner) is not owner:
             raise FileBusy(f"{self._path} is busy: another client of this process is in a transaction")
-        if sys.platform == "linux":
-            self._lock(0, fcntl.F_WRLCK, byte)
+        self._lock(0, "F_WRLCK", byte)
 
     def is_held(self, byte: int, owner: object) -> bool:
         return self._owners.get(byte) is owner
@@ -123,8 +120,7 @@ class FileLocks:
         """Unlock ``byte``, unless it is another owner's."""
         # It may be locked without an owner, if a signal handler has taken and released it in the middle of `take`.
         if self._owners.setdefault(byte, owner) is owner:
-            if sys.platform == "linux":
-                self._lock(0, fcntl.F_UNLCK, byte)
+            self._lock(0, "F_UNLCK", byte)
             self._owners.pop(byte, None)
 
     def close(self) -> None:
@@ -133,18 +129,21 @@ class FileLocks:
 
     def _open(self, path: str, flags: int) -> None:
         try:
-            self._files.append(OpenFile(path, flags))
+            if sys.platform == "linux":
+                self._files.append(OpenFile(path, flags))
         except OSError as error:
             raise Unavailable(f"{path} cannot be used: {error.strerror}") from error
 
-    def _lock(self, file: int, kind: int, byte: int) -> None:
+    def _lock(self, file: int, kind: str, byte: int) -> None:
         files = self._files  # keeps them open, even if another thread calls `close`
         if sys.platform == "linux" and files and files[file].fd >= 0:
             try:
-                fcntl.fcntl(files[file].fd, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, byte, 1, 0))
+                fcntl.fcntl(
+                    files[file].fd, fcntl.F_OFD_SETLK, _FLOCK.pack(getattr(fcntl, kind), os.SEEK_SET, byte, 1, 0)
+                )
             except OSError as error:
                 # Some emulations of Linux have no such locks, and answer EINVAL.
-                if error.errno != errno.EINVAL and kind != fcntl.F_UNLCK:
+                if error.errno != errno.EINVAL and kind != "F_UNLCK":
                     raise FileBusy(f"{self._path} is busy: another process is in a transaction") from None
 
 

@@ -101,8 +101,6 @@ class LivenessLock:
 class OpenFile:
     """A file that stays open until this object is garbage-collected."""
 
-    __slots__ = ("__weakref__", "fd")
-
     def __init__(self, path: str, flags: int = os.O_RDONLY) -> None:
         self.fd = -1
         self.fd = os.open(path, flags)

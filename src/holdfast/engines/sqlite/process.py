@@ -18,8 +18,9 @@ from ...model import Signal, Turnstile
 from .claims import ATTACHED
 from .file_locks import NO_FILE
 from .listener import MISSED, SignalListener
+from .liveness import LivenessLock
 from .signals import SignalPort
-from .system import Liveness, OperatingSystem
+from .system import OperatingSystem
 from .turnstile import TurnstileTransaction
 from .watcher import ProcessWatcher
 
@@ -34,11 +35,7 @@ CLOSE_S = 1.0
 
 def in_transaction(op: str, body: Callable[[TurnstileTransaction], T]) -> Request[T]:
     """Return the request ``op`` that runs ``body`` in a transaction, and has its result."""
-    return Request(op, body, _unchanged)
-
-
-def _unchanged(reply: T) -> T:
-    return reply
+    return Request(op, body, lambda reply: reply)
 
 
 class SqliteProcess:
@@ -62,7 +59,7 @@ class SqliteProcess:
         # A signal handler could deadlock on this mutex, so take it only through `uninterrupted`. The only exception is
         # in `close`.
         self._opening = threading.Lock()
-        self._liveness_lock: Liveness | None = None
+        self._liveness_lock: LivenessLock | None = None
         self._socket: SignalPort | None = None
         self._watched: set[str] = set()
         self._file = NO_FILE
@@ -78,9 +75,9 @@ class SqliteProcess:
     def is_open(self) -> bool:
         return self._socket is not None and self._database.is_open
 
-    def call(self, request: Request[T], timeout_s: float, *, wait: bool = True) -> T:
+    def call(self, request: Request[T], timeout_s: float) -> T:
         signal_socket = self._socket or self._open(timeout_s)
-        reply = self._run(request.body, timeout_s, signal_socket, wait=wait)
+        reply = self._run(request.body, timeout_s, signal_socket)
         if signal_socket is not None and self._database.file != self._file:
             self._system.uninterrupted(functools.partial(self._move_to_new_file, signal_socket))
         return request.parse(reply)
@@ -95,14 +92,7 @@ class SqliteProcess:
                 replies.append(error)
         return replies
 
-    def _run(
-        self,
-        body: Callable[[TurnstileTransaction], T],
-        timeout_s: float,
-        signal_socket: SignalPort | None,
-        *,
-        wait: bool = True,
-    ) -> T:
+    def _run(self, body: Callable[[TurnstileTransaction], T], timeout_s: float, signal_socket: SignalPort | None) -> T:
         """Call ``body`` in a transaction. Its signals are sent after the commit, unless ``signal_socket`` is None."""
         tx: TurnstileTransaction | None = None
 
@@ -116,7 +106,7 @@ class SqliteProcess:
                 return refusal
 
         try:
-            reply = self._database.run(work, timeout_s, wait=wait)
+            reply = self._database.run(work, timeout_s)
             if tx is not None and signal_socket is not None and (tx.watches or tx.outbox):
                 self._after_commit(tx, signal_socket)
         except BaseException:
@@ -179,7 +169,7 @@ class SqliteProcess:
                 self._new_transaction(db).unwatch(address, inbox)
 
         with contextlib.suppress(Unavailable):
-            self._database.run(work, 0.0, wait=False)
+            self._database.run(work, 0.0)
 
     def watch(self, turnstile: Turnstile) -> Request[None]:
         self._watched.add(turnstile.address)
@@ -209,7 +199,7 @@ class SqliteProcess:
                 return self._socket
             if self._closed:
                 raise Unavailable(f"this client's connection to {self._path} is closed")
-            self._database.run(_no_work, timeout_s)
+            self._database.run(lambda db: None, timeout_s)
             if self._database.is_stand_in:
                 return None
             try:
@@ -290,7 +280,3 @@ class SqliteProcess:
                     self._liveness_lock.close(remove=True)
                 signal_socket.close()
             self._database.close(CLOSE_S)
-
-
-def _no_work(_: sqlite3.Connection) -> None:
-    return None

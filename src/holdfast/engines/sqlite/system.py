@@ -7,10 +7,9 @@ runs the engine's decisions unchanged.
 from __future__ import annotations
 
 import os
-import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from ..common.own_thread import in_own_thread
 from . import clock, liveness, signals
@@ -20,36 +19,6 @@ from .liveness import LivenessChecks, LivenessLock
 from .signals import SignalPort, SignalSocket
 
 T = TypeVar("T")
-
-
-class Database(Protocol):
-    """One client's connection to the database. `SqliteFile` describes the members."""
-
-    file: tuple[int, int]
-
-    @property
-    def is_open(self) -> bool: ...
-
-    @property
-    def is_stand_in(self) -> bool: ...
-
-    @property
-    def is_used_by_this_thread(self) -> bool: ...
-
-    def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T: ...
-
-    def close(self, timeout_s: float) -> None: ...
-
-
-class Liveness(Protocol):
-    """What shows other processes that this one is alive. `LivenessLock` describes the members."""
-
-    fd: int
-
-    @property
-    def exists(self) -> bool: ...
-
-    def close(self, *, remove: bool) -> None: ...
 
 
 class OperatingSystem:
@@ -67,7 +36,7 @@ class OperatingSystem:
         """Return an id that no other client of the file has."""
         return os.urandom(6).hex()
 
-    def database(self, creates: bool) -> Database:
+    def database(self, creates: bool) -> SqliteFile:
         """Return a new connection, which opens the file at its first transaction."""
         return SqliteFile(self.path, creates)
 
@@ -75,7 +44,7 @@ class OperatingSystem:
         """Return whether the folder for lock files and sockets exists."""
         return self.folder.is_dir()
 
-    def show_alive(self, inbox: str) -> Liveness:
+    def show_alive(self, inbox: str) -> LivenessLock:
         """Show other processes that the client ``inbox`` is alive, until the result is closed or the process ends."""
         return LivenessLock(self.folder, inbox, file_mode(self.path))
 

@@ -25,8 +25,6 @@ SWEEP_EVERY = 128
 class TurnstileTransaction(ClaimsTransaction):
     """A transaction with the operations on turnstiles."""
 
-    __slots__ = ()
-
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> ClaimStatus:
         db, address = self.db, self.prefix + turnstile.address
         stored = self._sweep(address)
