@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -52,6 +53,12 @@ def test_a_name_and_a_namespace_mean_the_lock_that_python_holds(on: Commands, sq
 def test_cmd_gets_the_name_as_it_was_given(on: Commands, verb: str, variable: str) -> None:
     done = on.run(*verb.split(), NAME, "--", "sh", "-c", f'echo "${variable} $0"', NAME, "{}", lines="item\n")
     assert (done.code, done.out) == (0, f"{NAME} {NAME}\n")
+
+
+def test_results_are_printed_in_the_order_of_items_that_are_not_ascii(on: Commands) -> None:
+    items = [f"{NAME}{number}" for number in range(8)]
+    done = on.run("each", "job", "--results", "--keep-order", "--", "true", "{}", lines="\n".join(items))
+    assert [json.loads(line)["item"] for line in done.out.splitlines()] == items
 
 
 def test_keys_are_placed_on_the_same_nodes(on: Commands) -> None:

@@ -136,9 +136,9 @@ def test_a_second_signal_ends_a_wait_that_cannot_be_left(monkeypatch: pytest.Mon
     monkeypatch.setattr(os, "_exit", exits.append)
     signals = run._Signals()
     with pytest.raises(SystemExit):
-        signals._handle(signal.SIGINT, None)
-    signals._handle(signal.SIGINT, None)
+        signals.handle(signal.SIGINT, None)
+    signals.handle(signal.SIGINT, None)
     assert exits == []
     now[0] += run.INSIST_S
-    signals._handle(signal.SIGTERM, None)
+    signals.handle(signal.SIGTERM, None)
     assert exits == [128 + signal.SIGTERM]

@@ -145,7 +145,7 @@ def waiting(
     if math.isnan(inside_ms):
         raise Misuse("--inside-ms must be a number, not nan")
     if chart:
-        check_writable(chart)
+        open(chart, "ab").close()  # fail now, before a long measurement is wasted
     steps = len(waiters) * len(strategies) * rounds
     with engine_to_measure(engine) as (url, what), progress(steps) as step:
         rows = measure(url, strategies, waiters, seconds, inside_ms / 1000, rounds, step)
@@ -161,12 +161,6 @@ def waiting(
         from ...lab.bench.chart import chart as draw
 
         save_svg(chart, draw(rows, caption))
-
-
-def check_writable(path: str) -> None:
-    """Raise `OSError` if a file cannot be written, before a long measurement is wasted."""
-    with open(path, "a", encoding="utf-8"):
-        pass
 
 
 @contextlib.contextmanager

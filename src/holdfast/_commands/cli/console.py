@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import webbrowser
+from typing import Any
 
 import click
 
@@ -53,15 +54,7 @@ TLS in front of it, or forward the port by ssh.
 @click.option("--probe", is_flag=True, help="Acquire a test lock each second, and show how long that takes.")
 @click.option("--browser/--no-browser", default=True, help="Open the page in a browser, if this machine has a desktop.")
 @looking_options
-def command(
-    client: Client,
-    where: str,
-    names: tuple[str, ...],
-    stores: tuple[str, ...],
-    changes: bool,
-    probe: bool,
-    browser: bool,
-) -> None:
+def command(client: Client, where: str, browser: bool, **options: Any) -> None:
     try:
         from ..console.app import ConsoleSettings
         from ..console.serve import TOKEN, has_desktop, listen, serve
@@ -71,8 +64,7 @@ def command(
         ) from None
     url = click.get_current_context().params.get("engine")
     engine = str(url) if url else "the embedded engine"
-    settings = ConsoleSettings(engine=engine, changes=changes, names=names, stores=stores, probe=probe)
-    listening = listen(where, settings)
+    listening = listen(where, ConsoleSettings(engine=engine, **options))
     if listening.settings.token and not os.environ.get(TOKEN):
         purpose = "see the console" if listening.settings.closed else "make changes"
         say(f"to {purpose}, enter this token in the browser: {listening.settings.token}")

@@ -56,20 +56,10 @@ def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
         say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
     else:
         name_engine(engine, connect(engine).capabilities.scope)
-    report = demo.run(engine, print_nothing if as_json else print_event, spoil)
+    report = demo.run(engine, (lambda *event: None) if as_json else print_event, spoil)
     if as_json:
-        click.echo(
-            json.dumps(
-                {
-                    "events": report.events,
-                    "files": report.files,
-                    "workers": report.workers,
-                    "checks": report.checks,
-                    "seconds": report.seconds,
-                    "wrong": report.wrong,
-                }
-            )
-        )
+        shown = ("events", "files", "workers", "checks", "seconds", "wrong")
+        click.echo(json.dumps({name: getattr(report, name) for name in shown}))
     else:
         print_report(report)
     sys.exit(1 if report.wrong else 0)
@@ -79,10 +69,6 @@ def print_event(seconds: float, recorded: int, what: str) -> None:
     """Print a line on the event ``what``. ``recorded`` is the number of files done so far."""
     click.echo(f"{seconds:5.1f} s  {recorded:6,} files done  {what}")
     sys.stdout.flush()
-
-
-def print_nothing(seconds: float, recorded: int, what: str) -> None:
-    """Ignore an event: with --json, all are printed at the end."""
 
 
 def print_report(report: demo.DemoReport) -> None:

@@ -6,6 +6,7 @@ import json
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 import click
 
@@ -103,20 +104,18 @@ changes nothing. docs/doctor.md explains all findings.
 def command(
     url: SecretUrl | None,
     namespace: str,
-    ttl_s: float | None,
-    watch_s: float,
-    timeout_s: float,
     stores: tuple[str, ...],
     accept: list[str] | None,
     strict: bool,
     everything: bool,
     as_json: bool,
+    **times: Any,
 ) -> None:
     target: SecretUrl = target_or_default(url)
     engine = engine_for(target, namespace)
     name_engine(target, engine.capabilities.scope)
     look_only(engine)
-    report = examine(engine, ttl_s=ttl_s, timeout_s=timeout_s, watch_s=watch_s)
+    report = examine(engine, **times)
     found = [*report.findings, *judge_stores(engine, stores)]
     report = replace(report, findings=accepted(found, accept or ()))
     if as_json:

@@ -10,7 +10,7 @@ import math
 import os
 import sys
 from functools import partial
-from typing import IO
+from typing import IO, Any
 
 import click
 
@@ -233,13 +233,8 @@ def command(
     workers: int | None,
     batch: int,
     placeholder: str | None,
-    partitions: int | None,
     ttl: float | None,
-    retry: int,
     timeout: float | None,
-    keep_going: bool,
-    retry_dead: bool,
-    again: bool,
     source: IO[bytes] | None,
     null: bool,
     wait: float | None,
@@ -251,6 +246,7 @@ def command(
     dead: bool,
     delete: bool,
     as_json: bool,
+    **options: Any,
 ) -> None:
     if results + dead + as_json + dry_run + delete > 1:
         raise Misuse(
@@ -284,14 +280,7 @@ def command(
     run.check()  # Check the command first, because reading the input may take a long time.
     items, wait_s = read_input(source, null)
     settings = JobSettings(
-        workers=workers,
-        partitions=partitions,
-        retry=retry,
-        keep_going=keep_going,
-        again=again,
-        retry_dead=retry_dead,
-        wait_s=wait_s if wait is None else wait,
-        wait_finished=wait is not None,
+        workers=workers, wait_s=wait_s if wait is None else wait, wait_finished=wait is not None, **options
     )
     with contextlib.closing(items):
         if dry_run:

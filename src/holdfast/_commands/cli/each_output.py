@@ -134,7 +134,8 @@ def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = No
         for one in records:
             click.echo(json.dumps(one))
         return
-    texts = ((identity(os.fsencode(one["item"]), one["occurrence"]).hex(), json.dumps(one)) for one in records)
+    lines = ((one["item"].encode(errors="surrogateescape"), one) for one in records)  # as UTF-8, in every locale
+    texts = ((identity(line, one["occurrence"]).hex(), json.dumps(one)) for line, one in lines)
     for text in order.sorted(texts):
         click.echo(text)
 

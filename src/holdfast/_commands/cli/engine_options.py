@@ -27,6 +27,7 @@ TTL_HELP = (
     "[default: 15s; on ZooKeeper, the session timeout]"
 )
 
+ttl_option = click.option("--ttl", type=DURATION, metavar="TIME", help=TTL_HELP)
 
 Options = Mapping[str, Any]
 """The values of a command's options, and of its arguments, by their names in Python."""
@@ -79,11 +80,6 @@ def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Like `engine_options`, for a command that only reads."""
     # `holdfast console --probe` acquires a lock to measure latency, so it needs to write to the database.
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
-
-
-def ttl_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add ``--ttl`` to a command."""
-    return click.option("--ttl", type=DURATION, metavar="TIME", help=TTL_HELP)(command)
 
 
 def look_only(engine: Any) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import Literal
+from typing import Any
 
 import click
 
@@ -57,6 +57,7 @@ with --once the one of CMD.
 )
 @click.option(
     "--ready-timeout",
+    "ready_timeout_s",
     type=DURATION,
     metavar="TIME",
     help=(
@@ -66,6 +67,7 @@ with --once the one of CMD.
 )
 @click.option(
     "--watchdog",
+    "watchdog_s",
     type=DURATION,
     metavar="TIME",
     help=(
@@ -86,6 +88,7 @@ with --once the one of CMD.
 )
 @click.option(
     "--window",
+    "window_s",
     type=DURATION,
     default="5m",
     show_default=True,
@@ -94,6 +97,7 @@ with --once the one of CMD.
 )
 @click.option(
     "--sit-out",
+    "sit_out_s",
     type=DURATION,
     default="30s",
     show_default=True,
@@ -105,6 +109,7 @@ with --once the one of CMD.
 )
 @click.option(
     "--hold-off",
+    "hold_off_s",
     type=DURATION,
     default="0s",
     metavar="TIME",
@@ -132,30 +137,7 @@ with --once the one of CMD.
 )
 @engine_options
 def command(
-    client: Client,
-    name: str,
-    cmd: tuple[str, ...],
-    ttl: float | None,
-    grace: float,
-    on_unsure: Literal["stop", "keep"],
-    ready_timeout: float | None,
-    watchdog: float | None,
-    restarts: int,
-    window: float,
-    sit_out: float,
-    hold_off: float,
-    state: str | None,
-    once: bool,
+    client: Client, name: str, cmd: tuple[str, ...], ttl: float | None, grace: float, state: str | None, **options: Any
 ) -> None:
-    policy = RestartPolicy(
-        on_unsure=on_unsure,
-        grace_s=grace,
-        ready_timeout_s=ready_timeout,
-        watchdog_s=watchdog,
-        restarts=restarts,
-        window_s=window,
-        sit_out_s=sit_out,
-        hold_off_s=hold_off,
-        once=once,
-    )
+    policy = RestartPolicy(grace_s=grace, **options)
     sys.exit(LeaderRunner(client, name, cmd, policy, say, ttl_s=ttl, state_file=state).run())

@@ -131,15 +131,14 @@ class DurationType(ParamType[float]):
 DURATION = DurationType()
 
 
-def grace_option(command: F) -> F:
-    return click.option(
-        "--grace",
-        type=DURATION,
-        default="10s",
-        show_default=True,
-        metavar="TIME",
-        help="Give CMD this much time to exit after SIGTERM, then send SIGKILL.",
-    )(command)
+grace_option = click.option(
+    "--grace",
+    type=DURATION,
+    default="10s",
+    show_default=True,
+    metavar="TIME",
+    help="Give CMD this much time to exit after SIGTERM, then send SIGKILL.",
+)
 
 
 def _with_units(text: str) -> float:

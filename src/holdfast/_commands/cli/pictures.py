@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 import click
 
 from .output import say
 
-
-def svg_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    return click.option(
-        "--svg", type=click.Path(dir_okay=False), metavar="FILE", help="Also save a picture of the result to this file."
-    )(command)
+svg_option = click.option(
+    "--svg", type=click.Path(dir_okay=False), metavar="FILE", help="Also save a picture of the result to this file."
+)
 
 
 def save_svg(path: str, text: str) -> None:

@@ -87,16 +87,14 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
 @svg_option
 def command(
     given: tuple[str, ...],
-    algorithm: str | None,
-    points: int | None,
-    hash: str | None,
     replicas: int,
     exclude: list[str] | None,
     summary: bool,
     as_json: bool,
     svg: str | None,
+    **options: Any,
 ) -> None:
-    placement = load(given, algorithm=algorithm, points=points, hash=hash)
+    placement = load(given, **options)
     down = frozenset(exclude or ())
     if unknown := down - placement.nodes.keys():
         raise Misuse(f"--exclude: there is no node {min(unknown)!r}")

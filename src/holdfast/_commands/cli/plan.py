@@ -7,6 +7,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
+from typing import Any
 
 import click
 
@@ -85,15 +86,13 @@ Plan.from_dict(…).apply(…).
 def command(
     before: str,
     after: str,
-    algorithm: str | None,
-    points: int | None,
-    hash: str | None,
     replicas: int,
     summary: bool,
     as_json: bool,
     svg: str | None,
+    **options: Any,
 ) -> None:
-    old, new = (load(given, algorithm=algorithm, points=points, hash=hash) for given in (before, after))
+    old, new = (load(given, **options) for given in (before, after))
     check_pair(old, new, replicas)
     keys = all_keys()
     counts: tuple[Counter[str], Counter[str]] = (Counter(), Counter())

@@ -1,4 +1,4 @@
-"""A progress bar on the terminal."""
+"""Progress, as a bar on the terminal or as lines."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import stat
 import sys
 import threading
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
 from ..._util.clock import monotonic
 from ..processes.questions import is_terminal_asking
+from .output import say
 from .streams import can_overwrite
 
 if TYPE_CHECKING:
@@ -20,8 +21,23 @@ if TYPE_CHECKING:
 
 REDRAW_S = 0.25
 
+PROGRESS_S = 1.0
+"""The least time between two lines on progress."""
+
 PIPE_S = 0.01
 """How long the reader of a pipe, such as ``tee``, gets to print before the bar returns."""
+
+
+def progress_lines(first_at: float = 0.0) -> Callable[[str], None]:
+    """Return a `say` that drops the lines before the monotonic time ``first_at``, and those that follow too soon."""
+
+    def say_progress(line: str) -> None:
+        nonlocal first_at
+        if monotonic() > first_at:
+            first_at = monotonic() + PROGRESS_S
+            say(line)
+
+    return say_progress
 
 
 @contextlib.contextmanager
@@ -30,19 +46,12 @@ def progress_bar(description: str, total: int | None = None, *, redraws: bool = 
     if not can_overwrite(sys.stderr):
         yield None
         return
+    from rich import progress
     from rich.console import Console
-    from rich.progress import (
-        BarColumn,
-        MofNCompleteColumn,
-        Progress,
-        TextColumn,
-        TimeElapsedColumn,
-        TimeRemainingColumn,
-    )
 
-    times = (TimeElapsedColumn(), TextColumn("left:"), TimeRemainingColumn())
-    columns = (BarColumn(), MofNCompleteColumn(), TextColumn("{task.description}"), *times)
-    with Progress(
+    times = (progress.TimeElapsedColumn(), progress.TextColumn("left:"), progress.TimeRemainingColumn())
+    columns = (progress.BarColumn(), progress.MofNCompleteColumn(), progress.TextColumn("{task.description}"), *times)
+    with progress.Progress(
         *columns, console=Console(stderr=True), transient=True, auto_refresh=redraws, refresh_per_second=1 / REDRAW_S
     ) as bar:
         bar.add_task(description, total=total)

@@ -9,10 +9,9 @@ from typing import Any
 
 import click
 
-from ..._util.clock import monotonic
 from ...engines import read_url
 from ...errors import Misuse
-from ...store.client.admin import NodeStatus, PlannedChange, StoreAdmin, StoreStatus
+from ...store.client.admin import NodeStatus, StoreAdmin, StoreStatus
 from ...store.data.map import PARTITIONS, StoreMap
 from ...store.maintenance.map_cell import ChangeProgress
 from ...sync import Client
@@ -21,6 +20,7 @@ from .engine_options import engine_options, looking_options
 from .formatting import span
 from .output import printable, say, show_table, show_text
 from .parameters import DURATION
+from .progress import progress_lines
 from .share_table import show_moves
 from .store_options import Nodes, NodeUrlType, changes, static_nodes, store_options, unique_nodes
 from .verbs import VerbGroup
@@ -46,9 +46,6 @@ change while the store is in use.
   holdfast store set-url sessions r1:6379=redis://new-r1    # a node's server got another address or password
   holdfast store status store --node redis://r1 --node redis://r2 --node redis://r3    # a store without an engine
 """
-
-PROGRESS_S = 1.0
-"""The seconds between progress messages while a store moves data to its new set of nodes."""
 
 
 @click.group("store", cls=VerbGroup, help=HELP)
@@ -106,8 +103,9 @@ def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool
     planned = StoreAdmin(client, name).plan(**wanted or {})
     if as_json:
         click.echo(json.dumps(planned.plan.to_dict()))
-        return
-    _show_plan(planned)
+    else:
+        show_moves(planned.plan)
+        show_text(printable(str(planned)))
 
 
 @command.command("apply", short_help="Add, remove or reweight a store's nodes, or resume an interrupted change.")
@@ -139,7 +137,8 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
         return
     if planned is not None:
         say(str(planned))
-    map = admin.apply(planned, effort=effort, told=_ProgressPrinter())
+    say_progress = progress_lines()
+    map = admin.apply(planned, effort=effort, told=lambda progress: say_progress(_as_text(progress)))
     say(f"done: the store {name} has {len(map.nodes)} nodes now (epoch {map.epoch})")
 
 
@@ -277,26 +276,9 @@ def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[
             click.echo(printable(f"{node!r}: {server.url!r},"))
 
 
-class _ProgressPrinter:
-    """A callback that prints progress about once a second while a key-value store moves data between its servers."""
-
-    def __init__(self) -> None:
-        self._printed_at = 0.0
-
-    def __call__(self, progress: ChangeProgress) -> None:
-        if monotonic() - self._printed_at > PROGRESS_S:
-            self._printed_at = monotonic()
-            say(_as_text(progress))
-
-
 def _as_text(progress: ChangeProgress) -> str:
     size = f"{progress.size / 1e6:,.1f} MB"
     return f"{progress.done:,} of {progress.of:,} partitions, {progress.copies:,} copies ({size})"
-
-
-def _show_plan(planned: PlannedChange) -> None:
-    show_moves(planned.plan)
-    show_text(printable(str(planned)))
 
 
 def _show_status(found: StoreStatus) -> None:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import functools
 import json
 import sys
-from collections.abc import Callable, Generator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from io import BufferedIOBase
-from pathlib import Path
 from typing import Any, cast
 
 import click
@@ -29,6 +28,7 @@ from ...sync import Client
 from .engine_options import looking_options
 from .output import printable, say
 from .parameters import FILE
+from .progress import PROGRESS_S, progress_lines
 from .questions import at_a_terminal
 from .store_options import static_nodes
 from .verbs import Verb
@@ -41,9 +41,6 @@ REDIS = ("redis", "rediss", "unix")
 
 FEW = 10
 """Of so few keys, the share that is gone says nothing about the source."""
-
-PROGRESS_S = 1.0
-"""How often the progress of an import is printed."""
 
 
 def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callable[..., Any]:
@@ -76,18 +73,14 @@ def _check_exists(map: StoreMap) -> None:
         )
 
 
-@contextmanager
-def _opened(client: Client | None, name: str, map: StoreMap | None) -> Generator[ShardedStore]:
+def _opened(client: Client | None, name: str, map: StoreMap | None) -> ShardedStore:
     """Open the store ``name`` for a ``with`` block. Without a ``map``, ``client`` loads it from its engine."""
     if map is None:
         assert client is not None
-        store = ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)
-    else:
-        store = ShardedStore(
-            map.nodes, name=name, replicas=map.replicas, write=map.write, read=map.read, within_s=WITHIN_S, keep=False
-        )
-    with store:
-        yield store
+        return ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)
+    return ShardedStore(
+        map.nodes, name=name, replicas=map.replicas, write=map.write, read=map.read, within_s=WITHIN_S, keep=False
+    )
 
 
 @click.command("keys", cls=Verb, short_help="List the keys of a store.")
@@ -178,19 +171,10 @@ def import_(
             "--prefix and --delete are for Redis servers, but you are importing from a file; to import a "
             "part of a store, export only that part"
         )
-    with _stream(source) as stream:
-        items = dump.from_lines(input_lines(stream, dump.MOST_LINE_BYTES))
+    with click.open_file(source, "rb") as stream:
+        items = dump.from_lines(input_lines(cast(BufferedIOBase, stream), dump.MOST_LINE_BYTES))
         done = store.restore(items, replace=replace, dry_run=dry_run)
     say(_as_text(done, dry_run))
-
-
-@contextmanager
-def _stream(source: str) -> Generator[BufferedIOBase]:
-    if source == "-":
-        yield cast(BufferedIOBase, sys.stdin.buffer)
-        return
-    with Path(source).open("rb") as file:
-        yield file
 
 
 def _import_redis(
@@ -204,14 +188,11 @@ def _import_redis(
         if missing.name != "redis":
             raise
         raise Unsupported("an import from Redis needs the package redis: pip install 'holdfast[redis]'") from missing
-    printed_at = monotonic()
+    say_progress = progress_lines(first_at=monotonic() + PROGRESS_S)
 
     def tell(progress: ImportProgress) -> None:
-        nonlocal printed_at
-        if monotonic() - printed_at > PROGRESS_S:
-            printed_at = monotonic()
-            what = "read" if progress.round == 1 else "checked"
-            say(f"import from Redis: {progress.keys:,} of {progress.of:,} keys have been {what} so far")
+        what = "read" if progress.round == 1 else "checked"
+        say_progress(f"import from Redis: {progress.keys:,} of {progress.of:,} keys have been {what} so far")
 
     with closing(RedisSource(url, prefix.encode())) as source:
         confirm = None if yes else functools.partial(_confirm_deletion, url)

@@ -120,6 +120,32 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
     argument ``wanted``, which is None if none of them is given.
     """
 
+    @click.option(
+        "--add",
+        type=NODE,
+        multiple=True,
+        metavar=NODE_FORM,
+        help="Add a node to the store. This option can be given more than once.",
+    )
+    @click.option(
+        "--remove",
+        multiple=True,
+        metavar="NODE",
+        help="Remove a node from the store, even if it is dead. This option can be given more than once.",
+    )
+    @click.option(
+        "--drain",
+        multiple=True,
+        metavar="NODE",
+        help="Move all data away from a node, but do not remove the node from the store.",
+    )
+    @click.option(
+        "--weight",
+        type=WeightType(),
+        multiple=True,
+        metavar="NODE=W",
+        help="Change a node's weight, which determines its share of the data.",
+    )
     @functools.wraps(command)
     def with_wanted(
         add: Nodes,
@@ -131,37 +157,7 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
         wanted = {"add": dict(add), "remove": remove, "drain": drain, "weights": dict(weight)}
         return command(wanted=wanted if any(wanted.values()) else None, **options)
 
-    decorated: Callable[..., Any] = with_wanted
-    for option in (
-        click.option(
-            "--weight",
-            type=WeightType(),
-            multiple=True,
-            metavar="NODE=W",
-            help="Change a node's weight, which determines its share of the data.",
-        ),
-        click.option(
-            "--drain",
-            multiple=True,
-            metavar="NODE",
-            help="Move all data away from a node, but do not remove the node from the store.",
-        ),
-        click.option(
-            "--remove",
-            multiple=True,
-            metavar="NODE",
-            help="Remove a node from the store, even if it is dead. This option can be given more than once.",
-        ),
-        click.option(
-            "--add",
-            type=NODE,
-            multiple=True,
-            metavar=NODE_FORM,
-            help="Add a node to the store. This option can be given more than once.",
-        ),
-    ):
-        decorated = option(decorated)
-    return decorated
+    return with_wanted
 
 
 NODE_HELP = (
@@ -190,30 +186,26 @@ def store_options(command: Callable[..., Any], texts: tuple[str, str, str, str] 
     """
     node, replicas, write, read = texts
 
+    @click.option("--node", "nodes", type=NODE, multiple=True, metavar=NODE_FORM, help=node)
+    @click.option(
+        "--nodes",
+        "files",
+        type=FILE,
+        multiple=True,
+        metavar="FILE",
+        help=(
+            "Read the store's nodes from FILE, which has one URL per line or any other format that `holdfast "
+            "place` accepts."
+        ),
+    )
+    @click.option("--replicas", type=int, metavar="N", default=3, show_default=True, help=replicas)
+    @click.option("--write", type=int, metavar="N", default=2, show_default=True, help=write)
+    @click.option("--read", type=int, metavar="N", default=2, show_default=True, help=read)
     @functools.wraps(command)
     def with_nodes(nodes: Nodes, files: tuple[str, ...], **options: Any) -> Any:
         return command(nodes=(*nodes, *chain.from_iterable(map(nodes_in_file, files))), **options)
 
-    decorated: Callable[..., Any] = with_nodes
-    for option in (
-        click.option("--read", type=int, metavar="N", default=2, show_default=True, help=read),
-        click.option("--write", type=int, metavar="N", default=2, show_default=True, help=write),
-        click.option("--replicas", type=int, metavar="N", default=3, show_default=True, help=replicas),
-        click.option(
-            "--nodes",
-            "files",
-            type=FILE,
-            multiple=True,
-            metavar="FILE",
-            help=(
-                "Read the store's nodes from FILE, which has one URL per line or any other format that `holdfast "
-                "place` accepts."
-            ),
-        ),
-        click.option("--node", "nodes", type=NODE, multiple=True, metavar=NODE_FORM, help=node),
-    ):
-        decorated = option(decorated)
-    return decorated
+    return with_nodes
 
 
 def static_nodes(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -32,8 +32,6 @@ class RestartPolicy:
     """Whether to exit with the command's code instead of restarting it. If it had to be stopped, 0 becomes 1."""
 
     def __post_init__(self) -> None:
-        if self.on_unsure not in ("stop", "keep"):
-            raise Misuse(f"on_unsure must be 'stop' or 'keep', not {self.on_unsure!r}")
         if self.restarts < 0:
             raise Misuse(f"restarts must be 0 or more, not {self.restarts!r}")
         for name in ("grace_s", "window_s", "sit_out_s", "hold_off_s"):

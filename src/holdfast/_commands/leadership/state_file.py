@@ -80,13 +80,8 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
         # The age can be negative after a reboot, which resets the monotonic clock.
         return False, f"no sign of life for {abs(silent_s):.0f} s; the last status was: {state.status}"
     if state.serves and wanted != "alive" and silent_s >= ttl_s + BEAT_S:
-        return (
-            False,
-            (
-                f"the leader has shown no sign of life for {silent_s:.0f} s, so its lease has expired; the last "
-                f"status was: {state.status}"
-            ),
-        )
+        silence = f"the leader has shown no sign of life for {silent_s:.0f} s, so its lease has expired"
+        return False, f"{silence}; the last status was: {state.status}"
     is_well = {"alive": True, "leading": state.serves, "ready": state.serves or state.stands_by}
     return is_well[wanted], state.status
 

@@ -7,8 +7,6 @@ import math
 import os
 import sys
 from collections.abc import Callable, Sequence
-from types import TracebackType
-from typing import Self
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
@@ -64,7 +62,8 @@ def run(
     if once is not None and drive(once.is_done()):
         return skip(once)
     # Catch POSIX signals only from here on. Until now no lock is held.
-    with SUPERVISOR.in_charge(client, is_single=True), _Signals() as signals:
+    signals = _Signals()
+    with SUPERVISOR.in_charge(client, is_single=True), handling(FORWARDED, signals.handle):
         lease, token = lock.acquire(timeout_s)
         with lease:  # the end of this block raises LeaseLost if the lease was lost
             if once is not None and not drive(once.begin(claim_state_of(client.session, lease))):
@@ -99,7 +98,6 @@ class _Signals:
         self._pending: list[int] | None = None
         self._ended_by: int | None = None
         self._force_exit_at = math.inf
-        self._handling = contextlib.ExitStack()
 
     def queue_for_child(self) -> None:
         """Keep signals for the command that is about to start, or exit if one has arrived already."""
@@ -113,7 +111,7 @@ class _Signals:
         for signum in self._pending or ():
             child.send(signum)
 
-    def _handle(self, signum: int, frame: object) -> None:
+    def handle(self, signum: int, frame: object) -> None:
         if self._child is not None:
             if signum not in FROM_TERMINAL or not _is_in_foreground(self._child):  # else it has got the signal too
                 self._child.send(signum)
@@ -125,15 +123,6 @@ class _Signals:
             self._ended_by = signum
             self._force_exit_at = monotonic() + INSIST_S
             sys.exit(128 + signum)
-
-    def __enter__(self) -> Self:
-        self._handling.enter_context(handling(FORWARDED, self._handle))
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._handling.close()
 
 
 def _is_in_foreground(child: Child) -> bool:
