@@ -20,7 +20,6 @@ has_ended = False
 """Whether the clean-up has run to its end."""
 
 _steps: list[Callable[[], object]] = []
-_watches_child = False
 
 
 class ThreadCallback:
@@ -72,28 +71,23 @@ atexit.register(_AfterAtexit())
 
 def watch_child() -> None:
     """Clean up also if this process is a forked child of `multiprocessing`, which runs no `atexit` functions."""
-    global _watches_child  # noqa: PLW0603
-    package, util = sys.modules.get("multiprocessing"), sys.modules.get("multiprocessing.util")
-    if _watches_child or package is None or util is None:
-        return
-    if package.parent_process() is None:
-        _watch_again_at_start(util, os.getpid())
-        return
-    _watches_child = True
-    if package.get_start_method(allow_none=True) == "spawn":
-        return
-    thread = threading.current_thread()
-    if util.is_exiting() and thread is not threading.main_thread() and not thread.daemon:  # too late for a finalizer
-        threading.Thread(target=_end_after_threads, name="holdfast-exit").start()
-    else:
-        util.Finalize(None, _end_child, exitpriority=-sys.maxsize)
+    if "multiprocessing.util" in sys.modules:
+        _watch_once(os.getpid(), sys.modules["multiprocessing"].parent_process())
 
 
 @functools.cache
-def _watch_again_at_start(util: Any, pid: int) -> None:
-    # A forkserver's child imports the main module before it knows that it is a child, and then discards its finalizers.
-    # `multiprocessing` calls this after that. It also does so in this process's own children, which may need nothing.
-    util.register_after_fork(watch_child, lambda again: os.getpid() == pid and again())  # pyright: ignore[reportUnknownLambdaType]
+def _watch_once(pid: int, parent: object) -> None:
+    package, util = sys.modules["multiprocessing"], sys.modules["multiprocessing.util"]
+    thread = threading.current_thread()
+    if parent is None:
+        # A forkserver's child imports the main module before it knows its parent, and then discards its finalizers.
+        util.register_after_fork(watch_child, lambda again: os.getpid() == pid and again())  # pyright: ignore[reportUnknownLambdaType]
+    elif package.get_start_method(allow_none=True) == "spawn":
+        return
+    elif util.is_exiting() and thread is not threading.main_thread() and not thread.daemon:  # too late for a finalizer
+        threading.Thread(target=_end_after_threads, name="holdfast-exit").start()
+    else:
+        util.Finalize(None, _end_child, exitpriority=-sys.maxsize)
 
 
 def _end_child() -> None:
@@ -114,11 +108,3 @@ def _other_threads() -> list[threading.Thread]:
     """Return the threads that keep this process alive, except the current one."""
     current = threading.current_thread()
     return [one for one in threading.enumerate() if one is not current and not one.daemon and one.is_alive()]
-
-
-def _after_fork() -> None:
-    global _watches_child  # noqa: PLW0603
-    _watches_child = False
-
-
-forks.in_child(_after_fork)

@@ -12,6 +12,7 @@ import signal
 import sys
 import threading
 import weakref
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -58,23 +59,16 @@ def _release_while_the_main_thread_stands_still() -> None:
         return
     # The handler may have interrupted gevent's hub, which cannot wait. In any other greenlet, a wait would let the
     # rest work on without their locks. So a real thread releases, and a real lock stops all greenlets of this one.
-    start_thread, new_lock = monkey.get_original("_thread", ["start_new_thread", "allocate_lock"])
-    done = new_lock()
+    done = monkey.get_original("_thread", "allocate_lock")()
     done.acquire()
-
-    def release() -> None:
-        try:
-            _release()
-        finally:
-            done.release()
-
-    start_thread(release, ())
+    monkey.get_original("_thread", "start_new_thread")(_release, (done.release,))
     done.acquire(timeout=last_release.TELL_S + last_release.PATIENCE_S)
 
 
-def _release() -> None:
+def _release(then: Callable[[], object] = lambda: None) -> None:
     last_release.tell_holders()
     last_release.release_all()
+    then()
 
 
 def _is_installed() -> bool:
