@@ -27,8 +27,11 @@ pytestmark = [
 
 PATIENCE_S = 60.0
 
-KINDS = (KeyboardInterrupt, TimeoutError, InterruptedError, Unavailable)
-"""Ctrl-C, and what looks like a socket's timeout, like a socket that is not ready, and like holdfast's own error."""
+KINDS = (
+    TimeoutError,
+    *(pytest.param(kind, marks=pytest.mark.slow) for kind in (KeyboardInterrupt, BlockingIOError, Unavailable)),
+)
+"""What looks like a socket's timeout, Ctrl-C, and what looks like a socket that is not ready or holdfast's error."""
 
 POOLED = ("redis", "sentinel", "cluster", "quorum", "postgres", "pgbouncer", "etcd", "mysql", "kubernetes", "consul")
 
@@ -108,6 +111,32 @@ def test_no_thread_gets_the_reply_to_an_interrupted_request(
             assert [ids(link.call(queues.look(number), PATIENCE_S)) for number in (1, 2)] == [["b"], ["c"]], where
 
         interrupt_everywhere(kind, lambda: link.call(queues.look(0), PATIENCE_S), check, TRANSPORT)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, Unavailable])
+def test_no_thread_gets_the_result_of_an_interrupted_wait_for_a_turn_lock(
+    kind: type[BaseException], postgres_url: str
+) -> None:
+    queues, numbers = Queues(postgres_url), itertools.count()
+    links: list[Any] = [queues.engine.blocking_link()]
+    for entry in queues.entries():
+        links[0].call(entry, PATIENCE_S)
+
+    def wait_and_leave() -> None:
+        claim = Claim(f"waiter-{next(numbers)}", 1, queues.ttl_s)
+        links[0].call(queues.engine.enter(queues.turnstiles[0], claim, nowait=False), PATIENCE_S)
+        links[0].call(queues.engine.leave(queues.turnstiles[0], claim.id, False), PATIENCE_S)
+
+    def check(where: str) -> None:
+        with contextlib.closing(links.pop()) as link:
+            assert [ids(link.call(queues.look(number), PATIENCE_S)) for number in (1, 2)] == [["b"], ["c"]], where
+        links.append(queues.engine.blocking_link())  # a link waits on only one turn lock at a time
+        links[0].call(queues.engine.ping(), PATIENCE_S)
+        links[0].reading.begin(None)  # only a thread that has waited before does so
+
+    interrupt_everywhere(kind, wait_and_leave, check, TRANSPORT)
+    links[0].close()
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -105,7 +105,12 @@ class ConnectionPool(Generic[C]):
             calls.append(call)  # within the `try`, because an interruption can come as soon as this returns
             if waits and len(calls) > self._at_once:
                 timeout_s = self._wait(call, timeout_s)
-            connection = self._take(timeout_s, connect_s)
+            try:
+                connection = self._idle.pop()  # one step, so that no two threads get the same connection
+            except IndexError:
+                connection = None
+            if connection is None or self._now() - connection.idle_since >= IDLE_S:
+                connection = self._usable(connection, timeout_s, connect_s)
             try:
                 return work(connection)
             finally:
@@ -135,8 +140,9 @@ class ConnectionPool(Generic[C]):
 
     def discard_idle(self) -> None:
         """Close all connections that are not in use."""
-        while (connection := self._pop_idle()) is not None:
-            self.discard(connection)
+        with contextlib.suppress(IndexError):
+            while True:
+                self.discard(self._idle.pop())
 
     def check_idle(self) -> None:
         """Close all idle connections that cannot be used any more."""
@@ -173,23 +179,17 @@ class ConnectionPool(Generic[C]):
             if (wake := self._waiting.get(call)) is not None:  # it may have stopped waiting meanwhile
                 wake.put(None)
 
-    def _take(self, timeout_s: float, connect_s: float) -> C:
-        while (connection := self._pop_idle()) is not None:
-            if self._now() - connection.idle_since < IDLE_S:
-                return connection
-            if (usable := self._check(connection, timeout_s)) is not None:
+    def _usable(self, idle: C | None, timeout_s: float, connect_s: float) -> C:
+        """Return ``idle`` if it still works, and else a new connection."""
+        if idle is not None:
+            if (usable := self._check(idle, timeout_s)) is not None:
                 return usable
+            self.discard_idle()  # they have been idle for even longer
         if self.closed:
             raise Misuse("this client is closed")
         descriptors.watch(self, ConnectionPool[C].discard_idle)
         # Earlier attempts may have used up the timeout, and a socket rejects a negative one.
         return self._note_open(self._connect(max(0.001, min(timeout_s, connect_s))))
-
-    def _pop_idle(self) -> C | None:
-        try:
-            return self._idle.pop()  # one step, so that no two threads get the same connection
-        except IndexError:
-            return None
 
     def _remove_idle(self, connection: C) -> bool:
         """Take ``connection`` out of the pool. Return False if it is not idle."""

@@ -7,6 +7,7 @@ import math
 import secrets
 import threading
 from collections.abc import Callable, Sequence
+from operator import methodcaller
 from typing import Any, TypeVar
 
 from ..._transport.connection_pool import ConnectionPool
@@ -118,16 +119,16 @@ class RedisLink(RedisLinkBase):
         body = request.body
         if callable(body):
             return request.parse(self._run(body(), timeout_s))
-
-        def ask(connection: RedisConnection) -> Any:
-            reply = connection.ask(body if type(body) is bytes else body.ready or body.by_sha(), timeout_s)
-            if type(reply) is ErrorReply or reply == getattr(body, "refusal", None):
-                return _ask_again(connection, body, reply, timeout_s)
-            return reply
-
-        reply = self._pool.lend(ask, timeout_s)
-        if isinstance(reply, (bytes, int)):
+        payload = body if (is_plain := type(body) is bytes) else body.ready or body.by_sha()
+        reply = self._pool.lend(methodcaller("ask", payload, timeout_s), timeout_s)
+        if (type(reply) is bytes or type(reply) is int) and (is_plain or reply != body.refusal):
             return request.parse(reply)
+        for _ in range(MAX_RESENDS):
+            if is_unknown_script(reply):
+                reply = self._pool.lend(methodcaller("ask", body.by_text(), timeout_s), timeout_s)
+            if (body := following(body, reply)) is None:
+                break
+            reply = self._pool.lend(methodcaller("ask", body.by_sha(), timeout_s), timeout_s)
         return self._result(request, reply)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
@@ -221,17 +222,6 @@ class RedisLink(RedisLinkBase):
         if self._subscriber is not None and self._subscriber.connection is not None:
             self._subscriber.connection.close()
         self._start()
-
-
-def _ask_again(connection: RedisConnection, body: Any, reply: Any, timeout_s: float) -> Any:
-    for _ in range(MAX_RESENDS):
-        if is_unknown_script(reply):
-            reply = connection.ask(body.by_text(), timeout_s)
-        if (other := following(body, reply)) is None:
-            break
-        body = other
-        reply = connection.ask(body.by_sha(), timeout_s)
-    return reply
 
 
 def _exchange(connection: RedisConnection, bodies: list[Any], timeout_s: float) -> list[Any]:
