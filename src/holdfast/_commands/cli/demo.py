@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import Any
 
 import click
 
@@ -56,7 +55,7 @@ def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
         say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
     else:
         name_engine(engine, connect(engine).capabilities.scope)
-    report = demo.run(engine, (lambda *event: None) if as_json else print_event, spoil)
+    report = demo.run(engine, print_nothing if as_json else print_event, spoil)
     if as_json:
         shown = ("events", "files", "workers", "checks", "seconds", "wrong")
         click.echo(json.dumps({name: getattr(report, name) for name in shown}))
@@ -69,6 +68,10 @@ def print_event(seconds: float, recorded: int, what: str) -> None:
     """Print a line on the event ``what``. ``recorded`` is the number of files done so far."""
     click.echo(f"{seconds:5.1f} s  {recorded:6,} files done  {what}")
     sys.stdout.flush()
+
+
+def print_nothing(seconds: float, recorded: int, what: str) -> None:
+    """Ignore an event: with --json, all are printed at the end."""
 
 
 def print_report(report: demo.DemoReport) -> None:
@@ -98,5 +101,5 @@ def print_report(report: demo.DemoReport) -> None:
 
 def killed_recorded(report: demo.DemoReport) -> int:
     """Return how many files the killed worker had finished. It could not tell, so this is what the others leave."""
-    others: list[dict[str, Any]] = [one for number, one in report.workers.items() if number != demo.KILLED]
+    others = [one for number, one in report.workers.items() if number != demo.KILLED]
     return report.recorded - sum(int(one.get("done", 0)) for one in others)
