@@ -12,6 +12,7 @@ from holdfast.model import NEVER_S, Turnstile
 
 from .checks.breaches import Breaches
 from .checks.deadlines import Deadlines
+from .checks.excuses import Excused
 from .clocks import EPOCH_S, Clock
 from .faults import Fault
 from .network import SLOW, Route
@@ -35,6 +36,8 @@ class Environment:
         self.events: list[Event] = []
         self.turnstiles: dict[str, Turnstile] = {}
         """The turnstiles that clients have used, by address."""
+        self.addresses: dict[str, str] = {}
+        """The address of each claim's turnstile, by the claim's id."""
         self.released: set[str] = set()
         """The ids of the claims whose release an engine has confirmed."""
         self.tokens = Verdict("handles")
@@ -44,10 +47,10 @@ class Environment:
         checked against fencing tokens.
         """
         self.agreement = Verdict("agreement")
-        self.disturbed_until = -1e9  # long ago, and finite, since histories are JSON
-        """The time at which the last of the faults and slow messages so far is over."""
         self.breaches = Breaches(self)
         """The assumptions that faults have broken so far. Whatever injects a fault must record it here."""
+        self.excused: list[Excused] = []
+        """The violations that have passed because of these breaches."""
         self.hosts: list[Any] = []
         """The machines that run the workload."""
         self.calm = False
@@ -58,7 +61,8 @@ class Environment:
         ]
         self.host_clocks, self.server_clocks = clocks[: plan.hosts], clocks[plan.hosts :]
         slowest = NEVER_S if plan.has_slow_messages else SLOW
-        route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, self._slowed)
+        slow = min(SLOW * plan.base_s, plan.least_ttl_s / 4), self.breaches.slowed
+        route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, *slow)
         self.steps = Steps(self.scheduler, plan.hosts)
         self.deadlines = Deadlines(self)
         answered = self.deadlines.answered
@@ -74,14 +78,6 @@ class Environment:
     def note(self, what: str, **fields: Any) -> None:
         """Record an event of the run at the present virtual time."""
         self.events.append({"at": self.scheduler.now, "what": what, **fields})
-
-    def disturb(self, until: float) -> None:
-        """Record that clients and their engine have a reason to disagree, up to the time ``until``."""
-        self.disturbed_until = max(self.disturbed_until, until)
-
-    def _slowed(self, arrives_at: float) -> None:
-        self.disturb(arrives_at)
-        self.breaches.slowed(arrives_at)
 
     def restarted(self, host: int) -> None:
         """Mark the simulated machine ``host`` as unfinished because it has started a new process.

@@ -12,6 +12,7 @@ from holdfast.lab.storm.intended_effects import surely_waited
 from holdfast.model import ClaimView, Snapshot, Turnstile
 
 from .backends.base import Backend
+from .checks.breaches import Assumption, name_of
 from .clocks import EPOCH_S, Clock
 from .environment import Environment
 from .host import Host
@@ -88,6 +89,8 @@ class Operator(Host):
         # may have specified more, so use the highest number in this run.
         capacity = max(self.plan.permits) if turnstile.resizable else before.capacity
         may_have_held, waited = {claim.id: None for claim in chosen}, list[str]()
+        breaches, killed_at = self.environment.breaches, began + self.plan.ttl_s
+        breach = breaches.evicted(Assumption.NO_EVICTION, turnstile.address, began, killed_at)
         try:
             for claim in reversed(chosen):
                 await remove_claim(session, turnstile, claim.id)
@@ -96,6 +99,9 @@ class Operator(Host):
                     del may_have_held[claim.id]
                     waited.append(claim.id)
         finally:  # Record the eviction even if this process is killed halfway through.
+            breaches.all.remove(breach)
+            broken = Assumption.NO_EVICTION if may_have_held else Assumption.PLACES_KEPT
+            breaches.evicted(broken, turnstile.address, began, self.environment.scheduler.now)
             self.environment.events.append({
                 "at": began, "what": "fault", "who": self.name, "kind": "evict", "of": turnstile.address,
                 "until": self.environment.scheduler.now, "claims": list(may_have_held), "waited": waited,
@@ -103,9 +109,14 @@ class Operator(Host):
 
 
 class Onlooker(Operator):
-    """An operator who only looks at each turnstile once, as ``holdfast status`` does."""
+    """An operator who looks once at each turnstile whose leases a step back of the engine's clock has made longer.
+
+    An engine cuts such a lease when it next touches it.
+    """
 
     async def _work(self) -> None:
-        for turnstile in list(self.environment.turnstiles.values()):
-            with contextlib.suppress(HoldfastError):
-                await self.session.call(self.session.engine.look(turnstile))
+        environment = self.environment
+        for address, turnstile in list(environment.turnstiles.items()):
+            if environment.breaches.covering((Assumption.NO_STEP_BACK,), name_of(address), environment.scheduler.now):
+                with contextlib.suppress(HoldfastError):
+                    await self.session.call(self.session.engine.look(turnstile))

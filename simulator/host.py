@@ -64,6 +64,7 @@ class _Session(Session):
     """A session that notes each turnstile it uses, so that the checks know where to look."""
 
     turnstiles: dict[str, Turnstile]
+    addresses: dict[str, str]
     on_claim: Callable[[str], None]
     let_go: set[str]
     """The ids of the claims that the session has stopped renewing on purpose, without releasing them."""
@@ -71,10 +72,13 @@ class _Session(Session):
     def new_claim_state(self, turnstile: Turnstile, *args: Any, **options: Any) -> ClaimState:
         self.turnstiles[turnstile.address] = turnstile
         self.on_claim(turnstile.address)
-        return super().new_claim_state(turnstile, *args, **options)
+        claim_state = super().new_claim_state(turnstile, *args, **options)
+        self.addresses[claim_state.claim.id] = turnstile.address
+        return claim_state
 
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
         self.on_claim(claim_state.turnstile.address)  # a waiter whose claim has expired enters anew with the same state
+        self.addresses[claim_state.claim.id] = claim_state.turnstile.address
         return await super().enter(claim_state, nowait, give_up_at)
 
     def detach(self, claim_state: ClaimState) -> None:
@@ -153,6 +157,7 @@ class Host:
         self.runtime = self._new_runtime(environment.scheduler, process, self.clock, link, self.random, steps)
         self.session = _Session(engine, self.runtime, patience_s=self.plan.patience_s, owner=self.name)
         self.session.turnstiles, self.session.let_go = environment.turnstiles, set()
+        self.session.addresses = environment.addresses
         self.session.on_claim = partial(environment.breaches.claimed, self.name)
 
     def kill(self) -> None:

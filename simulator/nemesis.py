@@ -61,7 +61,6 @@ class Nemesis:
             return
         self._environment.breaches.all += breaches
         self.done += 1
-        self._environment.disturb(fault.until)
         self._environment.struck.append(fault)
         step = {"step": f"{fault.step}, {fault.moment}"} if fault.step else {}
         self._environment.note("fault", kind=fault.kind, of=_target(fault), until=fault.until, size=fault.size, **step)

@@ -30,7 +30,7 @@ class Route:
 
     __slots__ = (
         "_last", "_on_slow", "_random", "_scheduler", "_tap", "base_s", "doubling", "held", "late_until", "loss",
-        "slowest",
+        "slow_s", "slowest",
     )  # fmt: skip
 
     def __init__(
@@ -40,11 +40,13 @@ class Route:
         base_s: float,
         slowest: float,
         one_connection: bool,
+        slow_s: float,
         on_slow: Callable[[float], None],
         tap: Callable[[Process, Act], Act],
     ) -> None:
         self._tap = tap  # sees each message as it is sent, and returns what to do when it arrives
-        self._on_slow = on_slow  # is given the time at which a slow message arrives
+        self.slow_s = slow_s
+        self._on_slow = on_slow  # is given the time at which a message arrives that takes longer than `slow_s`
         # The arrival time of the last message sent, used to keep messages in order. None if they may be reordered.
         self._last = 0.0 if one_connection else None
         self._scheduler = scheduler
@@ -77,7 +79,7 @@ class Route:
     def delay_s(self) -> float:
         """Return a random delay for a message, in seconds."""
         delay_s: float = min(LONGEST_S, self.base_s * min(self.slowest, (1.0 - self._random()) ** -TAIL))
-        if delay_s > SLOW * self.base_s:
+        if delay_s > self.slow_s:
             self._on_slow(self._scheduler.now + delay_s)
         return delay_s
 

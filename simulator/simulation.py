@@ -7,16 +7,17 @@ import gc
 import hashlib
 import logging
 import traceback
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 
 from holdfast.lab.checkers import Verdict, orphans
 from holdfast.lab.history import VERSION, Event, by_time, to_line
+from holdfast.lab.storm import intended_effects
 from holdfast.model import NEVER_S
 
 from . import constants
 from .backends.base import Backend
-from .checks import evicted
+from .checks import evicted, excuses
 from .checks.agreement import PROBES, Agreement
 from .environment import Environment
 from .evictor import Onlooker
@@ -26,6 +27,9 @@ from .plan import Plan
 from .protocols import KINDS
 from .scheduler import Endless
 from .workloads.base import Workload
+
+KEEP_ALL = ("lab.checkers.verdict.SHOWN", 1 << 30)
+"""Makes verdicts keep every violation, since each has to be excused by itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +41,8 @@ class Outcome:
     verdicts: list[Verdict]
     virtual_s: float
     faults: int
+    excused: Sequence[excuses.Excused] = ()
+    """The violations that passed, each with the assumption that a fault had broken."""
 
     @property
     def violations(self) -> list[str]:
@@ -71,6 +77,7 @@ class Simulation:
         self.plan = plan
         self.workload = workload
         self.environment = environment = Environment(plan, one_connection=backend.one_connection)
+        environment.breaches.claim_s = workload.claim_s(plan)
         self.backend = backend(environment)
         self.hosts = [
             Host(environment, self.backend, index, clock, workload.start, workload.runtime)
@@ -126,14 +133,12 @@ class Simulation:
 
     def _outcome(self, verdicts: list[Verdict], ended: float) -> Outcome:
         plan, events = self.plan, by_time(self.environment.events)
-        judged = self.workload.judge(plan, evicted.forgiven(events))
+        judged = self.workload.judge(plan, by_time([*events, *intended_effects.evictions(events)]))
         verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens, self.agreement.verdict]
         verdicts += [self.environment.deadlines.verdict, *self.backend.verdicts()]
-        # Check that no client got a lock after being evicted from its queue. Skip this check if a server's disk was
-        # wiped, because the server may then have forgotten the eviction.
-        if plan.tame and not plan.has("wipe"):
-            verdicts.append(evicted.check(events))
-        return Outcome(plan, events, verdicts, ended, self.nemesis.done)
+        verdicts.append(evicted.check(events))
+        excused = self.environment.excused + excuses.apply(verdicts, events, self.environment.breaches)
+        return Outcome(plan, events, verdicts, ended, self.nemesis.done, excused)
 
     def _probe(self, number: int) -> None:
         """Compare the engine with its clients, and plan the next probe. Probes grow rare during idle hours."""
@@ -148,15 +153,15 @@ class Simulation:
     def _find_zombies(self) -> None:
         """Report locks that are still stored although their release was confirmed."""
         released = self.environment.released
-        if not released or self.plan.has("failover"):  # a failover may forget a release
+        if not released:
             return
         for address, claim_id, token in self.backend.status():
             self.zombies.checked += 1
             if claim_id in released:
                 released.discard(claim_id)
-                self.zombies.add(
-                    "left and stands", f"{claim_id} is still in {address} with token {token}, though it was released"
-                )
+                self.environment.note("stands", key=address, claim=claim_id, token=token)
+                text = f"{claim_id} is still in {address} with token {token}, though it was released"
+                self.zombies.add("left and stands", text, self.environment.events[-1])
 
     def _record_final_state(self) -> None:
         """Record the locks that remain after the leases of all killed processes have expired."""
@@ -167,8 +172,7 @@ class Simulation:
         # lock has expired and is not reported.
         if before := set(self.backend.status()):
             onlooker = Onlooker(environment, self.backend, "")
-            if self.plan.has("step back"):  # an engine cuts the leases that this made longer when it next touches them
-                onlooker.start()
+            onlooker.start()
             scheduler.run(scheduler.now + 2 * self.plan.ttl_s)
             onlooker.stop()
         for address, claim_id, token in self.backend.status():
@@ -203,7 +207,7 @@ def run(plan: Plan, workload: Workload | None = None, observe: Callable[[Simulat
     ``workload`` replaces the one that the plan names. ``observe`` receives the simulation before it starts.
     """
     kind = KINDS[plan.protocol]
-    with quiet(), constants.applied(plan.constants):
+    with quiet(), constants.applied((*plan.constants, KEEP_ALL)):
         simulation = Simulation(plan, workload or kind.workload(kind.backend), kind.backend)
         with contextlib.closing(simulation.backend):
             if observe is not None:

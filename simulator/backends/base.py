@@ -53,6 +53,8 @@ class Backend:
     """Whether the backend has turnstiles. The nodes of a store have none."""
     notice_s: float = 0.0
     """How long a waiter may take to learn of its turn because the engine polls, on top of the network's delays."""
+    step_back_s: float = 0.0
+    """How much longer that takes after the server's clock was set back."""
     clock_reading_s: float = 0.0
     """How long clients go by one reading of the server's clock, if they read it at all."""
     constants: ClassVar[Choices] = {}

@@ -106,7 +106,7 @@ def notice_s(plan: Plan, features: Features) -> float:
         sees_s = min(renewal_s, LONGEST_POLL * polls * observed_queues.WAITING_S)
     if features.clock == "time":
         # The writer and the reader of a lease's end each leave a margin for drift since they read the store's clock.
-        expiry_s = 3 * timing.DRIFT_SHARE * timing.REFRESH_S + plan.ttl_s * plan.has("step back")
+        expiry_s = 3 * timing.DRIFT_SHARE * timing.REFRESH_S
     else:
         expiry_s = sees_s + 2 * timing.DRIFT_SHARE * plan.ttl_s
     # Each of the other clients may get its write in first.
@@ -130,7 +130,10 @@ class Documents(Backend):
         (clock,) = environment.server_clocks
         features = features_of(environment.plan)
         self.server = DocumentServer(environment.scheduler, clock, features, slowness_of(environment.plan))
+        self.server.on_conflict = self._note_conflict
         self.notice_s = notice_s(environment.plan, features)
+        self.step_back_s = environment.plan.ttl_s if features.clock == "time" else 0.0
+        self.clock_reading_s = timing.REFRESH_S if features.clock else 0.0
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
@@ -145,13 +148,8 @@ class Documents(Backend):
         return DocumentEngine(self.server.store), DocumentLink(wire, inbox, machine)
 
     def verdicts(self) -> list[Verdict]:
-        plan = self._environment.plan
-        verdicts = [documents_leftovers.check(self.server)] if plan.tame else []
-        if plan.tame and self.server.features.clock and not plan.has("step back"):
-            verdicts.append(documents_newcomer.check(self.server))
-        if not plan.faults and not plan.has_slow_messages:
-            verdicts.append(self._check_patience())
-        return verdicts
+        newcomer = [documents_newcomer.check(self.server)] if self.server.features.clock else []
+        return [documents_leftovers.check(self.server), *newcomer, self._check_patience()]
 
     def _check_patience(self) -> Verdict:
         """Check that a store which answers every request, however slowly, is never called unavailable."""
@@ -179,6 +177,11 @@ class Documents(Backend):
     def cell(self, name: str) -> bytes | None:
         value = self._fields("cell", name).get("value")
         return None if value is None else base64.b64decode(value)
+
+    def _note_conflict(self, key: str) -> None:
+        for address in self._environment.turnstiles:
+            if key == key_of("queue", "", address):
+                self._environment.breaches.contended(address)
 
     def _fields(self, kind: str, name: str) -> Any:
         document = self.server.store.read(key_of(kind, "", name), 0.0)

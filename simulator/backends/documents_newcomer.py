@@ -35,7 +35,8 @@ def check(server: DocumentServer) -> Verdict:
         later_s = ttl_s + WITHIN_S + server.slowest_reading_s
         verdict.checked += 1
         if left := _look(server, one, Turnstile(kind, name, fields["capacity"]), one.wall + later_s):
-            verdict.add("dead claim stands", f"a new machine sees {left[0].id} {later_s:.1f} s after its last renewal")
+            text = f"a new machine sees {left[0].id} {later_s:.1f} s after its last renewal"
+            verdict.add("dead claim stands", text, {"at": one.at, "what": "written", "key": fields["name"]})
     return verdict
 
 

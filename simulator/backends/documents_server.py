@@ -49,6 +49,7 @@ class Written(NamedTuple):
     key: str
     text: str
     wall: float
+    at: float
 
 
 class DocumentServer:
@@ -62,6 +63,8 @@ class DocumentServer:
         self.written: list[Written] = []
         self.slowest_reading_s = 0.0
         """The longest time that a client has waited for the store's time."""
+        self.on_conflict: Callable[[str], None] = lambda key: None
+        """Is given the key of each write that another write has overtaken."""
         self._slowness = slowness
         self._scheduler = scheduler
         self._ids = itertools.count()
@@ -99,9 +102,11 @@ class DocumentServer:
         else:
             result = getattr(self.store, call.method)(*call.args, call.timeout_s)
             reply(result)
+            if call.method == "write" and not result:
+                self.on_conflict(call.args[0])
             if call.method == "write" and result and call.args[0].startswith("queue."):
                 if claims := json.loads(call.args[1]).get("claims", ()):
-                    self.written.append(Written(call.args[0], call.args[1], self.clock.wall()))
+                    self.written.append(Written(call.args[0], call.args[1], self.clock.wall(), self._scheduler.now))
                 for claim in claims:
                     self._renewed_at.setdefault(_renewal(claim), self._scheduler.now)
                     if ".partitions-" in call.args[0]:

@@ -17,7 +17,7 @@ from holdfast.engines.postgres.target import SCHEMA
 from holdfast.lab.checkers import Verdict
 from holdfast.model import Snapshot
 
-from ..checks.fault_free import ORDERED_TRIPS, TRIPS
+from ..checks.breaches import ORDERED_TRIPS, TRIPS
 from ..clocks import Clock
 from ..environment import Environment
 from ..evictor import EVICTIONS

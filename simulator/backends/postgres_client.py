@@ -14,6 +14,7 @@ from psycopg import pq
 from holdfast.engines.postgres import errors, listener, target
 from holdfast.engines.postgres.system import System
 
+from ..checks.breaches import Assumption
 from ..environment import Environment
 from ..network import Route
 from ..scheduler import Process
@@ -49,7 +50,8 @@ class Stream:
     def send(self, message: Any) -> None:
         self._route.carry(_KERNELS, self.arrive, (next(self.numbers), message))
         if self._route.loss:  # which may have begun with this message
-            self._environment.disturb(self._environment.scheduler.now + 2 * listener.PING_S)
+            noticed_at = self._environment.scheduler.now + 2 * listener.PING_S
+            self._environment.breaches.delayed(Assumption.CONNECTED, noticed_at)
 
     def arrive(self, numbered: tuple[int, Any]) -> None:
         self._early[numbered[0]] = numbered[1]

@@ -41,10 +41,12 @@ class FailedAttempts:
     def failed(self, claim_id: str, began: float, node: int, wire: NodeWire, is_idle: Callable[[], bool]) -> None:
         """Look at a node as soon as the client's connection to it ``is_idle``, since nobody need wait for an undo."""
         environment, begun = self._environment, self._begun[claim_id]
+        address = environment.addresses[claim_id]
 
         def check(_: None = None) -> None:
-            # After a disturbance, the undo may be lost or held up.
-            if environment.disturbed_until >= began or self._begun[claim_id] > begun or not self.verdict.ok:
+            if self._begun[claim_id] > begun or not self.verdict.ok:
+                return
+            if environment.breaches.disturbed_until(address) >= began:  # the undo may be lost or held up
                 return
             if not is_idle():
                 environment.scheduler.at(environment.scheduler.now + environment.plan.base_s, None, check)
@@ -52,7 +54,7 @@ class FailedAttempts:
             self.verdict.checked += 1
             granted = wire.server.database.execute(pack("EVAL", _GRANTS, "0"), 1)[0][0]
             if claim_id.encode() in granted:
-                environment.note("granted", claim=claim_id, of=f"s{node}", since=began)
+                environment.note("granted", key=address, claim=claim_id, of=f"s{node}", since=began)
                 text = f"node {node} keeps the lock for {claim_id}, whose attempt has failed"
                 self.verdict.add("not undone", text, environment.events[-1])
 

@@ -5,8 +5,8 @@ compares each client's claims with the engine's queues while the run goes on. A 
 outlasted both of its bounds:
 
 * `prompt_s` since it was first seen, which is some round trips;
-* ``settle_s`` since the last disturbance (a fault, or a very slow message), which is the time that a client needs to
-  find out by itself what it was not told.
+* ``settle_s`` since the last disturbance of its name (a fault, or a very slow message), which is the time that a
+  client needs to find out by itself what it was not told.
 """
 
 from __future__ import annotations
@@ -21,15 +21,13 @@ from ..backends.base import Backend
 from ..host import Host
 from ..network import SLOW
 from ..plan import Plan
+from .breaches import RECONNECT_S, Assumption, name_of
 
 PROBES = 4
 """How many times in the longest TTL the clients are compared with the engine."""
 
 MESSAGES = 8
 """How many messages one after the other may be needed to pass on news: a signal, two calls, and a script's source."""
-
-RECONNECT_S = 3.0
-"""How long a client may need to notice that its connection for signals is broken, and to open another."""
 
 FITS = "fits, but is not admitted"
 
@@ -40,6 +38,7 @@ class Difference(NamedTuple):
     """Something about a claim or a member that the client and the engine see differently."""
 
     kind: str
+    key: str
     who: str
     what: str
     settle_s: float
@@ -78,19 +77,27 @@ class Agreement:
 
     def probe(self) -> float:
         """Compare now. Return the time at which the first difference would become a violation."""
-        now, disturbed_until = self.environment.scheduler.now, self.environment.disturbed_until
+        now, breaches = self.environment.scheduler.now, self.environment.breaches
         before, self._since = self._since, {}
-        if now < disturbed_until:
+        for host in (host for host in self._hosts if host.process is not None):
+            for address in {mine.turnstile.address for mine in host.session.claim_states.values()}:
+                breaches.claimed(host.name, address)
+        if all(now < breaches.disturbed_until(address) for address in self.environment.turnstiles):
             return NEVER_S
         next_at = NEVER_S
         for difference in self._differences():
+            if now < (disturbed_until := breaches.disturbed_until(difference.key)):
+                continue
             since = self._since[difference] = before.get(difference, now)
-            over_at = max(since + self._prompt_s + difference.expires_s, disturbed_until + difference.settle_s)
+            late_s = difference.expires_s + self._backend.step_back_s * self._stepped_back(difference.key)
+            over_at = max(since + self._prompt_s + late_s, disturbed_until + difference.settle_s)
             if now < over_at:
                 next_at = min(next_at, over_at)
             elif all(known.kind != difference.kind for known in self.verdict.violations):
-                event = {"at": now, "what": "differs", "who": difference.who, "of": difference.what, "since": since}
-                self.environment.events.append(event)
+                self.environment.note(
+                    "differs", who=difference.who, key=difference.key, claim=difference.what, since=since
+                )
+                event = self.environment.events[-1]
                 text = f"{difference.what} of {difference.who} {difference.kind}, from {since:.3f} s to {now:.3f} s"
                 self.verdict.add(difference.kind, text, event)
         return next_at
@@ -104,37 +111,40 @@ class Agreement:
             for mine in host.session.claim_states.values():
                 if mine.deadline < NEVER_S and not mine.is_over(host.clock.now()):
                     self.verdict.checked += 1
-                    if kind := _differs(mine, live.get(mine.claim.id), queues.get(mine.turnstile.address)):
+                    if kind := differs(mine, live.get(mine.claim.id), queues.get(mine.turnstile.address)):
                         # A holder needs no signal and no reply: its lease ends unless a renewal confirms it.
                         within_s = mine.claim.ttl_s + self._prompt_s if mine.admitted else self._settle_s
                         is_free = kind == FITS and mine.turnstile.capacity == 1
                         turn = self._turns(mine.turnstile.address) if is_free else 0
-                        yield Difference(kind, host.name, mine.claim.id, within_s, turn)
+                        yield Difference(kind, mine.turnstile.address, host.name, mine.claim.id, within_s, turn)
             yield from self._forgotten(host, self._touched(queues, live))
             yield from self._more(host, queues)
 
-    def _touched(self, queues: Queues, live: Mapping[str, ClaimView]) -> Iterable[ClaimView]:
-        """Return the ``live`` claims that must expire in time. After a step back, that needs a waiter's requests."""
-        if not self.environment.plan.has("step back"):
-            return live.values()
+    def _touched(self, queues: Queues, live: Mapping[str, ClaimView]) -> Iterator[tuple[str, ClaimView]]:
+        """Yield the ``live`` claims that must expire in time. After a step back, that needs a waiter's requests."""
         kept = {id for host in self._hosts if host.process is not None for id in host.session.claim_states}
-        queued = [queue.claims for queue in queues.values()]
-        waited = [claims for claims in queued if any(not claim.admitted and claim.id in kept for claim in claims)]
-        return [claim for claims in waited for claim in claims if claim.id in live]
+        for address, queue in queues.items():
+            is_waited_for = any(not claim.admitted and claim.id in kept for claim in queue.claims)
+            if is_waited_for or not self._stepped_back(address):
+                yield from ((address, claim) for claim in queue.claims if claim.id in live)
 
-    def _forgotten(self, host: Host, claims: Iterable[ClaimView]) -> Iterator[Difference]:
+    def _stepped_back(self, address: str) -> bool:
+        now = self.environment.scheduler.now
+        return self.environment.breaches.covering((Assumption.NO_STEP_BACK,), name_of(address), now) is not None
+
+    def _forgotten(self, host: Host, claims: Iterable[tuple[str, ClaimView]]) -> Iterator[Difference]:
         """Yield the claims that a live client made and neither keeps nor passed on, unless they are about to expire."""
         prefix, kept = f"{host.runtime.inbox}.", host.session.claim_states
-        # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.
-        expires_s = self.environment.plan.ttl_s * self.environment.plan.has("step back")
-        for claim in claims:
+        for address, claim in claims:
             is_forgotten = claim.id.startswith(prefix) and claim.id not in kept and claim.id not in host.session.let_go
             if is_forgotten and claim.remaining_s > self.environment.plan.ttl_s / 5:
                 kind = "has ended, but the engine keeps it"
-                yield Difference(kind, host.name, claim.id, self._settle_s, expires_s=expires_s)
+                # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.
+                expires_s = self.environment.plan.ttl_s * self._stepped_back(address)
+                yield Difference(kind, address, host.name, claim.id, self._settle_s, expires_s=expires_s)
 
 
-def _differs(mine: ClaimState, theirs: ClaimView | None, queue: Snapshot | None) -> str:
+def differs(mine: ClaimState, theirs: ClaimView | None, queue: Snapshot | None) -> str:
     """Return how the engine's view of a claim differs from its client's, or an empty string."""
     if theirs is None or queue is None:
         return f"{'holds' if mine.admitted else 'waits'}, but the engine does not know it"

@@ -5,10 +5,12 @@ Nothing is decided here: `excuses` says which check relies on which assumption.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING
+
+from holdfast.lab.history import Event
 
 from ..faults import Fault
 
@@ -18,6 +20,16 @@ if TYPE_CHECKING:
 
 RECONNECT_S = 3.0
 """How long a client may need to notice that its connection for signals is broken, and to open another."""
+
+LONG_AGO = -1e9  # finite, since histories are JSON
+
+TRIPS, ORDERED_TRIPS = 300, 1000
+"""The shortest TTL that outlasts a few slow messages in a row, as a multiple of the least delay.
+
+The second is for several servers. A client has one connection to each, so one slow message delays all later ones.
+"""
+
+_ENDS = ("gave_up", "lost", "done", "refused", "failed", "unknown")
 
 
 class Assumption(Enum):
@@ -30,12 +42,14 @@ class Assumption(Enum):
     ONE_PRIMARY = "there is one primary"
     DISKS_KEPT = "each node keeps its disk"
     NO_REBOOT = "the machine stays up"
-    NO_EVICTION = "nobody is evicted"
+    NO_EVICTION = "no holder is evicted"
+    PLACES_KEPT = "no waiter is evicted"
     ALIVE = "nobody is killed or interrupted"
     RUNNING = "a process is not paused"
     CONNECTED = "the network delivers"
     SERVED = "the engine answers"
     QUICK = "no message is slow"
+    ROOM = "a lease outlasts a few slow messages or lost races"
 
 
 DELAYS = (Assumption.ALIVE, Assumption.RUNNING, Assumption.CONNECTED, Assumption.SERVED, Assumption.QUICK)
@@ -77,24 +91,22 @@ def broken_by(fault: Fault, backend: Backend) -> tuple[Assumption, ...]:
 
 def name_of(key: str) -> str:
     """Return the name that a user gave to a turnstile, or to what it guards: ``x`` for ``lock:x``."""
-    return key.partition(":")[2] or key
+    return key.rpartition(":")[2]
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Breach:
-    """An assumption that did not hold for ``names``, from ``since`` until its effects were over."""
+    """An assumption that did not hold for ``names`` from ``since`` to ``over``, with effects up to ``until``."""
 
     assumption: Assumption
     names: set[str]
     since: float
+    over: float
     until: float
     spreads_until: float = -1.0
-    """Up to this time, a name on which a claim is made is affected too."""
+    """Up to this time, a name on which a claim or a call is made is affected too."""
     host: str = ""
     """The only host whose claims are affected, if there is one."""
-
-    def covers(self, name: str, at: float) -> bool:
-        return name in self.names and self.since <= at <= self.until
 
 
 class Breaches:
@@ -106,53 +118,118 @@ class Breaches:
         self.all: list[Breach] = []
         self.claim_s = plan.ttl_s
         """How long a claim of this run lasts without a renewal. A wrong belief about it lasts no longer."""
+        self._has_room = plan.least_ttl_s >= (TRIPS if plan.nodes == 1 else ORDERED_TRIPS) * plan.base_s
         self._recovery_s = plan.ttl_s + plan.patience_s + RECONNECT_S
+        self._under_way: dict[str, Event] = {}
+        self._events_read = 0
+        self._contended: dict[str, Breach] = {}
+        self._used_at: dict[tuple[str, str], float] = {}  # by host and name
 
     def threatened(self, fault: Fault, backend: Backend) -> list[Breach]:
         """Return what a fault will break if it applies. Call this first, while the engine still has its claims."""
         now, found = self._environment.scheduler.now, list[Breach]()
-        host = f"h{fault.on}" if fault.on >= 0 else ""
+        host, over = f"h{fault.on}" if fault.on >= 0 else "", now + fault.for_s
         for assumption in broken_by(fault, backend):
-            names, over = self._in_use(host), now + fault.for_s
             if assumption in DELAYS:
-                found.append(Breach(assumption, names, now, over + self._recovery_s, over + self._recovery_s, host))
+                found.append(self._delay(assumption, over, host))
                 continue
+            names = self._in_use(host)
             if not host and backend.leases:
                 names |= {name_of(address) for address, _, _ in backend.status()}
-            if not host and fault.size < 0:  # the clock shows times again that it has shown before
-                over -= fault.size
+            wrong_until = over
+            if assumption in (Assumption.ENGINE_CLOCK, Assumption.NO_STEP_BACK):
+                wrong_until += backend.clock_reading_s
             # A server that is down or has forgotten harms no claim that is made later.
-            spreads_until = now if fault.kind in ("forget", "wipe", "reboot", "power cut") else over
-            if assumption is Assumption.ENGINE_CLOCK:
-                over = spreads_until = over + backend.clock_reading_s
-            found.append(Breach(assumption, names, now, over + 1.01 * self.claim_s, spreads_until, host))
+            spreads_until = now if fault.kind in ("forget", "wipe", "reboot", "power cut") else wrong_until
+            if not host and fault.size < 0:  # the clock shows times again that it has shown before
+                wrong_until -= fault.size
+            found.append(Breach(assumption, names, now, over, wrong_until + 1.01 * self.claim_s, spreads_until, host))
         return found
+
+    def delayed(self, assumption: Assumption, over: float, host: str = "") -> None:
+        """Record a delay that is not among the faults of the plan, from now until ``over``."""
+        self.all.append(self._delay(assumption, over, host))
 
     def slowed(self, arrives_at: float) -> None:
         """Record that a message which is sent now is slow."""
-        now, until = self._environment.scheduler.now, arrives_at + self._recovery_s
-        self.all.append(Breach(Assumption.QUICK, self._in_use(""), now, until, until))
+        self.delayed(Assumption.QUICK, arrives_at)
+        if not self._has_room:
+            self.delayed(Assumption.ROOM, arrives_at)
 
-    def evicted(self, address: str, since: float, until: float) -> None:
-        """Record that a claim which may have been admitted was removed by force at some time of this stretch."""
-        self.all.append(Breach(Assumption.NO_EVICTION, {name_of(address)}, since, until + 1.01 * self.claim_s))
+    def contended(self, address: str) -> None:
+        """Record that a write to a queue has lost a race. Its retries can use up a lease that has no room."""
+        if self._has_room:
+            return
+        now, name = self._environment.scheduler.now, name_of(address)
+        last = self._contended.get(name)
+        if last is None or last.until < now:
+            last = self._contended[name] = Breach(Assumption.ROOM, {name}, now, LONG_AGO, now)  # no bound counts anew
+            self.all.append(last)
+        last.until = now + self.claim_s
+
+    def evicted(self, assumption: Assumption, address: str, since: float, over: float) -> Breach:
+        """Record that a claim is removed by force at some time of this stretch."""
+        self.all.append(Breach(assumption, {name_of(address)}, since, over, over + 1.01 * self.claim_s))
+        return self.all[-1]
 
     def claimed(self, host: str, address: str) -> None:
-        """Add the name of a new claim to the breaches that still spread."""
-        now = self._environment.scheduler.now
-        for breach in self.all:
-            if now <= breach.spreads_until and breach.host in ("", host):
-                breach.names.add(name_of(address))
+        """Record that a host has a claim now. The breaches that still spread affect its name."""
+        self._used(host, name_of(address), self._environment.scheduler.now)
 
-    def covering(self, assumptions: Iterable[Assumption], name: str, at: float) -> Assumption | None:
-        """Return the first of ``assumptions`` that was broken for a name at a time, or None."""
-        broken = {breach.assumption for breach in self.all if breach.covers(name, at)}
-        return next((assumption for assumption in assumptions if assumption in broken), None)
+    def covering(
+        self, assumptions: Collection[Assumption], name: str, at: float, *, since: float | None = None, host: str = ""
+    ) -> Breach | None:
+        """Return a breach of one of ``assumptions`` for a name ``at`` a time, or at any time ``since`` then.
+
+        With ``host``, the faults of other hosts do not count.
+        """
+        self._read_events()
+        for breach in self.all:
+            is_then = breach.since <= at and (at if since is None else since) <= breach.until
+            is_theirs = not host or breach.host in ("", host)
+            if is_then and is_theirs and name in breach.names and breach.assumption in assumptions:
+                return breach
+        return None
+
+    def disturbed_until(self, key: str) -> float:
+        """Return when the last breach so far for the name in ``key`` is over. Bounds in time count from then."""
+        self._read_events()
+        name = name_of(key)
+        return max((breach.over for breach in self.all if name in breach.names), default=LONG_AGO)
+
+    def _delay(self, assumption: Assumption, over: float, host: str) -> Breach:
+        now, until, names = self._environment.scheduler.now, over + self._recovery_s, self._in_use(host)
+        # The request that removes a claim may still be under way when its client has forgotten the claim.
+        lately = now - 2 * self.claim_s
+        names |= {name for (user, name), at in self._used_at.items() if host in ("", user) and at >= lately}
+        return Breach(assumption, names, now, over, until, until, host)
+
+    def _used(self, host: str, name: str, at: float) -> None:
+        self._used_at[host, name] = max(at, self._used_at.get((host, name), at))
+        for breach in self.all:
+            if breach.since <= at <= breach.spreads_until and breach.host in ("", host):
+                breach.names.add(name)
+
+    def _read_events(self) -> None:
+        """Follow the calls in the history, since a waiter that polls or enters again has no claim in between."""
+        events = self._environment.events
+        for event in events[self._events_read :]:
+            if event["what"] in ("ask", "call") and "key" in event:
+                self._under_way[event["id"]] = event
+                self._used(event.get("who", ""), name_of(event["key"]), event["at"])
+            elif event["what"] in _ENDS:
+                self._under_way.pop(event["id"], None)
+            elif event["what"] == "killed":
+                self._under_way = {id: one for id, one in self._under_way.items() if one["who"] != event["who"]}
+        self._events_read = len(events)
 
     def _in_use(self, only: str) -> set[str]:
-        """Return the names on which the host ``only``, or else any host, has claims. A host's own name is one too."""
-        names = set[str]()
+        """Return the names on which the host ``only``, or else any, has claims or calls. A host's own name is one."""
+        self._read_events()
+        names = {name_of(one["key"]) for one in self._under_way.values() if only in ("", one.get("who"))}
         for host in self._environment.hosts:
-            if host.process is not None and only in ("", host.name):
-                names |= {host.name, *(name_of(one.turnstile.address) for one in host.session.claim_states.values())}
+            if only in ("", host.name):
+                names.add(host.name)
+                if host.process is not None:
+                    names |= {name_of(one.turnstile.address) for one in host.session.claim_states.values()}
         return names

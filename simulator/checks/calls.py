@@ -7,8 +7,6 @@ from typing import NamedTuple
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S
 
-from ..plan import FORGETS, Plan
-
 
 class Call(NamedTuple):
     """A ``call`` event, and the event that ended it: its answer, its host's ``killed``, or ``pending`` for none."""
@@ -47,8 +45,3 @@ def calls_of(events: list[Event]) -> list[Call]:
                 if call.outcome == "pending" and call.begin["who"] == event["who"]:
                     calls[id] = call._replace(end=event)
     return list(calls.values())
-
-
-def keeps_data(plan: Plan) -> bool:
-    """Return whether the engine keeps the writes to cells that it has confirmed."""
-    return not plan.has(*FORGETS)

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 from holdfast.lab.checkers import Verdict
 from holdfast.model import NEVER_S
 
-from .breaches import Assumption, name_of
+from .breaches import name_of
+from .excuses import excuse
 
 if TYPE_CHECKING:
     from ..environment import Environment
@@ -23,8 +24,6 @@ SAMPLES = 3
 
 SLOW_SHARE = 0.02
 """A reply is slow after this share of the shortest TTL. The margin for drift would hide a smaller mistake."""
-
-RELIES_ON = (Assumption.HOST_CLOCK, Assumption.ENGINE_CLOCK, Assumption.ONE_PRIMARY, Assumption.DISKS_KEPT)
 
 
 class Deadlines:
@@ -57,7 +56,11 @@ class Deadlines:
                 self.verdict.checked += 1
                 address, relies_s = mine.turnstile.address, host.clock.true(mine.deadline) - now
                 kept_s = max(0.0, theirs.remaining_s / rate)
-                if relies_s > kept_s and not environment.breaches.covering(RELIES_ON, name_of(address), now):
+                if relies_s <= kept_s:
+                    continue
+                if excused := excuse("deadlines", [{"at": now}], name_of(address), environment.breaches):
+                    environment.excused.append(excused)
+                else:
                     host.note("relies", key=address, claim=theirs.id, for_s=relies_s, kept_s=kept_s)
                     text = f"{host.name} relies on {address} for {relies_s:.4f} s more, but the engine keeps it for"
                     self.verdict.add("too late", f"{text} {kept_s:.4f} s", environment.events[-1])

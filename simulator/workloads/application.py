@@ -23,7 +23,7 @@ from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
 from ..task_tools import armed_in
 from .base import Workload, do_work
-from .locks import register
+from .registers import count_from, read_register
 
 EXPECTED = (AcquireTimeout, LeaseLost, OutcomeUnknown, StaleToken, Unavailable, Interrupted)
 """The errors that faults and rivals cause in a correct program."""
@@ -83,7 +83,10 @@ class Application(Workload):
 
 
 def expect(host: Host, is_kept: object, promise: str, **facts: Any) -> None:
-    """Record whether a promise of the API was kept. ``facts`` are recorded if it was not."""
+    """Record whether a promise of the API was kept. ``facts`` are recorded if it was not.
+
+    A promise that faults can excuse needs the ``key`` that it concerns, and ``since`` if it spans some time.
+    """
     if is_kept:
         host.note("kept_promise", promise=promise)
     else:
@@ -181,11 +184,6 @@ class Attempt(_Step):
 
 async def count_under(host: Host, held: Held) -> None:
     """Work under a lease, and add one to a counter that only this lock protects."""
-    files, key = host.environment.files, register(held.key)
-    seen = files.get(key, 0)
+    seen = read_register(host, held)
     await do_work(host)
-    if host.plan.tame and held.id in host.held and held.lease.is_held:
-        id = host.new_id()
-        host.note("call", id=id, op="incr", key=key)
-        files[key] = seen + 1
-        host.note("done", id=id, value=seen + 1)
+    count_from(host, held, seen)

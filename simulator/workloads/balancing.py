@@ -140,6 +140,7 @@ class Balancing(Application):
     """
 
     protocol = "balancing"
+    records_asks = False
     tasks = (1, 1, 2)
     most_rounds = 1
     ttls_s = (10.0,)  # the run must outlast several reports of loads, which would take many renewals of shorter leases
@@ -187,10 +188,7 @@ class Balancing(Application):
         return True
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = super().judge(plan, events)
-        if plan.tame:
-            return [*verdicts, owners.check(events)]
-        return [verdict for verdict in verdicts if verdict.name != "tokens"]  # see `Partitions.judge`
+        return [*super().judge(plan, events), owners.check(events)]
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         verdict = Verdict("balanced")

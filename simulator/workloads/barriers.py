@@ -12,7 +12,7 @@ from holdfast.lab.history import Event
 from holdfast.model import NEVER_S
 
 from ..checks.agreement import settle_s
-from ..checks.calls import Call, calls_of, keeps_data
+from ..checks.calls import Call, calls_of
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
 from .base import Workload, do_work
@@ -74,7 +74,8 @@ class Barrier(Workload):
         except (HoldfastError, Interrupted) as trouble:
             host.note("unknown", id=id, why=type(trouble).__name__)
         else:
-            host.note("done", id=id, round=number, disturbed_until=host.environment.disturbed_until)
+            disturbed_until = host.environment.breaches.disturbed_until(rules.turnstile.address)
+            host.note("done", id=id, round=number, disturbed_until=disturbed_until)
             return True
         return False
 
@@ -86,7 +87,7 @@ class Barrier(Workload):
         return [verdict]
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        return [check_rounds(plan, calls_of(events))] if keeps_data(plan) else []
+        return [check_rounds(plan, calls_of(events))]
 
 
 def check_rounds(plan: Plan, calls: list[Call]) -> Verdict:
@@ -109,7 +110,7 @@ def check_rounds(plan: Plan, calls: list[Call]) -> Verdict:
             and (call.outcome in ("killed", "unknown") or call.end.get("round", 0) >= number + kept)
         ]
         full_at = max(call.began for call in passed)
-        expired_at = full_at - settle_s(plan) if plan.tame and first.end["disturbed_until"] < full_at else -NEVER_S
+        expired_at = full_at - settle_s(plan) if first.end["disturbed_until"] < full_at else -NEVER_S
         recent = [call for call in silent if max(call.ended, first.end["disturbed_until"]) > expired_at]
         shown = [call.end for call in passed]
         if len(present) > size:

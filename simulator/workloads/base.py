@@ -14,13 +14,14 @@ from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.locks.waiting import Strategy
 from holdfast.errors import HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from holdfast.hooks.event import LeaseLife
-from holdfast.lab.checkers import Verdict, admission, fairness, linearizable, progress, tokens, writes
+from holdfast.lab.checkers import Verdict, admission, fairness, linearizable, progress, writes
 from holdfast.lab.history import Event
 from holdfast.model import Claim, Turnstile
 
 from ..backends.base import Backend
 from ..checks import fault_free
 from ..checks.agreement import Difference, Queues, check_acquired
+from ..checks.token_order import check_tokens
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
 from ..runtime import SimulatedRuntime
@@ -38,6 +39,8 @@ class Workload:
     runtime: ClassVar[type[SimulatedRuntime]] = SimulatedRuntime
     fair: ClassVar[bool] = True
     """Whether claims are admitted in the order of their arrival, on an engine that is fair."""
+    records_asks: ClassVar[bool] = True
+    """Whether an "ask" is recorded before its claim is made, and not only together with the "own"."""
     tasks: ClassVar[tuple[int, ...]] = (1, 2, 3)
     """The choices for the number of concurrent tasks on each simulated machine. Each run picks one at random.
 
@@ -88,18 +91,13 @@ class Workload:
         """Return how many clients may hold the same lock at once in the test scenario ``plan``."""
         return 1
 
-    def facts(self, plan: Plan) -> dict[str, Any]:
-        """Return the settings that are needed to check a simulation's event log. They are saved
-        in the log's "start" event.
+    def claim_s(self, plan: Plan) -> float:
+        """Return the longest time for which a claim lasts without a renewal."""
+        return plan.ttl_s
 
-        One setting is "capacity", the number of clients that may hold a lock at once. It is unlimited if ``plan`` lets
-        clocks or servers misbehave so badly that leases cannot work.
-        """
-        return {
-            "tame": plan.tame,
-            "capacity": self.capacity(plan) if plan.tame else ANY_NUMBER,
-            "progress_s": self.patience_s(plan),
-        }
+    def facts(self, plan: Plan) -> dict[str, Any]:
+        """Return what the checkers need to know about a run. It is recorded in the "start" event."""
+        return {"capacity": self.capacity(plan), "progress_s": self.patience_s(plan)}
 
     def patience_s(self, plan: Plan) -> float:
         """Return how many seconds the simulated clients get to finish their work, counted from the end
@@ -173,23 +171,10 @@ class Workload:
         raise NotImplementedError
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        """Check a simulation's event log for violated guarantees, and return one verdict per check.
-
-        Some checks, such as mutual exclusion, are skipped if ``plan`` lets clocks or servers misbehave so
-        badly that leases cannot work.
-        """
-        verdicts = [progress.check(events), tokens.check(events), linearizable.check(events)]
-        if plan.tame:
-            verdicts += [admission.check(events), writes.check(events)]
-            if fault_free.is_fault_free(plan):
-                verdicts.append(fault_free.check(events))
-            if self.fair and self.backend.capabilities.fair:
-                verdicts.append(fairness.check(events))
-        return verdicts
-
-
-ANY_NUMBER = 1 << 62
-"""A huge number that stands for "unlimited", as the number of clients that may hold a lock at once."""
+        """Return a verdict for each check of a run's history. `checks.excuses` then removes what faults excuse."""
+        verdicts = [progress.check(events), *check_tokens(events, self.records_asks), linearizable.check(events)]
+        verdicts += [admission.check(events), writes.check(events), fault_free.check(events)]
+        return [*verdicts, fairness.check(events)] if self.fair and self.backend.capabilities.fair else verdicts
 
 
 class Queued:

@@ -96,10 +96,7 @@ class Detaching(Workload):
         return super().rest_s(plan) + 2 * plan.work_s + 4 * plan.ttl_s
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = super().judge(plan, events)
-        if plan.tame and not plan.has("pause", "pause in a write", "pause before signals", "sleep"):
-            verdicts.append(check_max_hold(events, prompt_s(plan, self.backend)))
-        return verdicts
+        return [*super().judge(plan, events), check_max_hold(events, prompt_s(plan, self.backend))]
 
 
 def check_max_hold(events: list[Event], slack_s: float) -> Verdict:

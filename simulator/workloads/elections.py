@@ -60,7 +60,7 @@ class Election(Workload):
     async def _look(self, host: Host, rules: ElectionRules) -> None:
         """Ask the server for the current leader of an election, and add the answer to the simulated run's event log."""
         id = host.new_id()
-        host.note("call", id=id, op="look", key=f"leader of {rules.turnstile.name}")
+        host.note("call", id=id, op="look", key=f"leader of {rules.turnstile.address}")
         try:
             leader = await elections.leader(host.session, rules)
         except HoldfastError:
@@ -91,8 +91,7 @@ class Election(Workload):
         return [verdict]
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        looks = [] if plan.has("failover") else [check_looks(events)]  # the old primary still shows its leader
-        return [*super().judge(plan, events), *looks]
+        return [*super().judge(plan, events), check_looks(events)]
 
 
 def check_looks(events: list[Event]) -> Verdict:

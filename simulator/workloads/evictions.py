@@ -14,15 +14,13 @@ from holdfast.lab.history import Event
 from holdfast.model import Turnstile
 
 from ..checks.agreement import prompt_s, settle_s
+from ..checks.breaches import Assumption
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
 from .base import Workload, acquire_lease, release_lease
 
 POLLS = 4
 """How many times in a TTL a holder looks for requests."""
-
-LONG_S = 1e6
-"""Longer than a request to remove a claim can be delayed."""
 
 
 class Evictions(Workload):
@@ -71,12 +69,28 @@ class Evictions(Workload):
             timeout_s, began = host.random.choice((0.0, enough_s / 4, enough_s, enough_s)), environment.scheduler.now
             host.note("evicts", claim=claim.id, owner=claim.owner)
             if await eviction.ask_to_leave(session, {claim.id: turnstile}, timeout_s):
-                if timeout_s == enough_s and environment.disturbed_until + settle_s(plan) < began:
-                    host.note("ignored", claim=claim.id)
-                forced = {"kind": "evict", "of": turnstile.address, "claims": [claim.id], "waited": []}
-                environment.note("fault", who=host.name, until=began + LONG_S, **forced)
-                environment.disturb(environment.scheduler.now + plan.patience_s)
-            await eviction.remove_claim(session, turnstile, claim.id)
+                if (
+                    timeout_s == enough_s
+                    and environment.breaches.disturbed_until(turnstile.address) + settle_s(plan) < began
+                ):
+                    host.note("ignored", key=turnstile.address, claim=claim.id)
+                await self._force(host, turnstile, claim.id)
+            else:
+                await eviction.remove_claim(session, turnstile, claim.id)
+
+    async def _force(self, host: Host, turnstile: Turnstile, claim_id: str) -> None:
+        """Remove a claim that may still be held, and record when that can have taken effect."""
+        environment, plan = host.environment, host.plan
+        began = environment.scheduler.now
+        until = max(began, plan.calm_at) + settle_s(plan)  # without a reply, the request may arrive after any fault
+        environment.note(
+            "fault", who=host.name, kind="evict", of=turnstile.address, until=until, claims=[claim_id], waited=[]
+        )
+        fault = environment.events[-1]
+        breach = environment.breaches.evicted(Assumption.NO_EVICTION, turnstile.address, began, until)
+        await eviction.remove_claim(host.session, turnstile, claim_id)
+        fault["until"] = breach.over = environment.scheduler.now
+        breach.until -= until - environment.scheduler.now
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         verdict, meant = Verdict("evictions"), set[str]()
@@ -88,7 +102,6 @@ class Evictions(Workload):
                     verdict.add("unsupervised", f"{event['claim']} was taken for a supervised claim", event)
             elif event["what"] == "asked" and event["claim"] not in meant:
                 verdict.add("another", f"{event['claim']} left, though nobody wanted to evict it", event)
-            elif event["what"] == "ignored" and plan.tame:
+            elif event["what"] == "ignored":
                 verdict.add("ignored", f"{event['claim']} was removed by force, though it looked for requests", event)
-        was_forced = any(event["what"] == "fault" and event.get("claims") for event in events)
-        return [verdict, *(one for one in super().judge(plan, events) if not (was_forced and one.name == "fault_free"))]
+        return [verdict, *super().judge(plan, events)]

@@ -11,7 +11,6 @@ from holdfast.core.hand_over import HandOverRequest
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import OUTCOMES, Event
 
-from ..checks import fault_free
 from ..host import Host
 from ..plan import Plan
 from .application import Application, Attempt, Call, SimulatedClient, expect
@@ -61,7 +60,7 @@ class HandOver(Application):
 
         def asked(request: HandOverRequest) -> None:
             expect(host, not requests, "a leader is asked at most once")
-            host.note("asked", token=leadership.token, by=request.owner)
+            host.note("asked", key=KEY, token=leadership.token, by=request.owner)
             requests.append(request)
 
         leadership.on_hand_over(asked)
@@ -89,8 +88,7 @@ class HandOver(Application):
         return [*super().check_final_state(hosts), verdict]
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = super().judge(plan, events)
-        return [*verdicts, check_hand_overs(events, fault_free.is_fault_free(plan))] if plan.tame else verdicts
+        return [*super().judge(plan, events), check_hand_overs(events)]
 
 
 def _is_over(host: Host) -> bool:
@@ -102,10 +100,10 @@ def _election(host: Host) -> Election:
     return SimulatedClient(host).election("x", host.plan.ttl_s, "stop" if host.index % 2 else "keep_until_deadline")
 
 
-def check_hand_overs(events: Sequence[Event], is_fault_free: bool) -> Verdict:
+def check_hand_overs(events: Sequence[Event]) -> Verdict:
     """Check what each hand-over returned, and that a request reaches only a leader whom its sender has seen leading.
 
-    Without faults, and with no other hand-over under way, nobody may lead between the old leader and the named one.
+    With no other hand-over under way, nobody may lead between the old leader and the named one.
     """
     verdict = Verdict("hand-over")
     owns = [event for event in events if event["what"] == "own"]
@@ -118,7 +116,7 @@ def check_hand_overs(events: Sequence[Event], is_fault_free: bool) -> Verdict:
             verdict.add("another", f"a hand-over to {call['to']} returned {end['leader']}", call, end)
         if call["to"] is None and any(own["at"] < call["at"] and own["token"] >= end["token"] for own in owns):
             verdict.add("the same", f"a hand-over returned {end['leader']}, which led before it began", call, end)
-        if is_fault_free and call["to"] and sum(c["at"] <= end["at"] and call["at"] <= e["at"] for c, e in calls) == 1:
+        if call["to"] and sum(c["at"] <= end["at"] and call["at"] <= e["at"] for c, e in calls) == 1:
             asked = [one for one in events if one["what"] == "asked" and call["at"] < one["at"] < end["at"]]
             for own in owns:
                 if asked and asked[0]["token"] < own["token"] < end["token"]:

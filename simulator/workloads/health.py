@@ -11,7 +11,6 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import UNBOUNDED
 
-from ..checks import fault_free
 from ..faults import Fault
 from ..host import Host
 from ..plan import Plan
@@ -56,12 +55,7 @@ class GroupHealth(Application):
         return attempt.acquired
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = super().judge(plan, events)
-        # A heartbeat may be late by a sixth of the TTL, so this needs a faster network than a lease does.
-        is_fast = fault_free.is_fault_free(plan.but(faults=(), base_s=4 * plan.base_s))
-        if is_fast and all(fault.kind == "kill" for fault in plan.faults):
-            verdicts.append(check_suspicions(events))
-        return verdicts
+        return [*super().judge(plan, events), check_suspicions(events)]
 
 
 async def _follow(host: Host, health: Health) -> None:
@@ -71,7 +65,9 @@ async def _follow(host: Host, health: Health) -> None:
         await host.runtime.sleep(LOOK_EVERY_S)
         _check_view(host, health)
         alive, suspects = ([one.id for one in some] for some in (health.alive(), health.suspects()))
-        host.note("health", alive=alive, suspects=suspects, since=since, of=scheduler.now - health.age_s)
+        host.note(
+            "health", key="group:x", alive=alive, suspects=suspects, watched_from=since, of=scheduler.now - health.age_s
+        )
 
 
 def _check_view(host: Host, health: Health) -> None:
@@ -84,7 +80,7 @@ def _check_view(host: Host, health: Health) -> None:
 
 
 def check_suspicions(events: Sequence[Event]) -> Verdict:
-    """Check a run whose only faults are deaths: the dead are suspected before their leases end, and nobody else is."""
+    """Check that the dead are suspected before their leases end, and nobody else is."""
     verdict = Verdict("suspicions")
     members: dict[str, str] = {}  # the host of each claim
     deaths: dict[str, Event] = {}
@@ -100,6 +96,6 @@ def check_suspicions(events: Sequence[Event]) -> Verdict:
                     verdict.add("alive", f"{event['who']} suspects {claim}, which is alive", event)
             for claim in (claim for claim in event["alive"] if claim in deaths):
                 # An observer learns the length of a lease from a renewal, so it must have seen one.
-                if event["since"] + TTL_S / 2 < deaths[claim]["at"] < event["of"] - SUSPECTED_IN_S:
+                if event["watched_from"] + TTL_S / 2 < deaths[claim]["at"] < event["of"] - SUSPECTED_IN_S:
                     verdict.add("dead", f"{event['who']} still takes {claim} for alive", deaths[claim], event)
     return verdict

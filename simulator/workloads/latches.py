@@ -9,7 +9,7 @@ from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S
 
-from ..checks.calls import Call, calls_of, keeps_data
+from ..checks.calls import Call, calls_of
 from ..clocks import DRIFT
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
@@ -72,7 +72,7 @@ class Latch(Workload):
         return left
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        return [progress.check(events), *([check_counts(plan, calls_of(events))] if keeps_data(plan) else [])]
+        return [progress.check(events), check_counts(plan, calls_of(events))]
 
 
 def check_counts(plan: Plan, calls: list[Call]) -> Verdict:
@@ -96,7 +96,7 @@ def check_counts(plan: Plan, calls: list[Call]) -> Verdict:
             verdict.add("early", f"{counted} parties were counted, but only {sorted(may)} had counted down", *call)
         elif counted < min(size, len(must)):
             verdict.add("lost", f"{counted} parties were counted, but {sorted(must)} had counted down", *call)
-    for call in (call for call in calls if call.outcome == "refused" and plan.tame):
+    for call in (call for call in calls if call.outcome == "refused"):
         verdict.checked += 1
         until = call.began + call.begin["timeout_s"] * (1 - DRIFT)
         for seen in answers:

@@ -38,7 +38,7 @@ class LeaderRecords(Application):
         return attempt.acquired
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        return [*super().judge(plan, events), check_records(events, plan.tame)]
+        return [*super().judge(plan, events), check_records(events)]
 
 
 async def _lead(host: Host, election: Election, leadership: Leadership) -> None:
@@ -66,11 +66,11 @@ async def _observe(host: Host, election: Election) -> None:
         candidates = await election.candidates()
         # A claim that expired before its client learned of the admission enters anew, with the same id.
         waiting = [one.id for one in candidates if one.waited_s > 1.01 * (host.environment.scheduler.now - began)]
-        if host.plan.tame and leader is not None:
-            expect(host, leader.id not in waiting, "a leader does not become a candidate again")
+        if leader is not None:
+            expect(host, leader.id not in waiting, "a leader does not become a candidate again", key=KEY, since=began)
 
 
-def check_records(events: Sequence[Event], is_tame: bool) -> Verdict:
+def check_records(events: Sequence[Event]) -> Verdict:
     """Check that a leader's confirmed update is what later readers see, and that its successor knows of it."""
     verdict = Verdict("records")
     published: dict[int, int] = {}  # the last confirmed number, by token
@@ -81,7 +81,7 @@ def check_records(events: Sequence[Event], is_tame: bool) -> Verdict:
             published[event["token"]] = event["number"]
         elif event["what"] == "call" and event["op"] == "observe":
             known[event["id"]] = dict(published)
-        elif event["what"] == "done" and "number" in event and is_tame:
+        elif event["what"] == "done" and "number" in event:
             verdict.checked += 1
             if event["number"] < known[event["id"]].get(event["token"], 0):
                 verdict.add("outdated", f"{event['who']} read a payload that the leader had replaced", event)

@@ -11,7 +11,6 @@ from holdfast.errors import LeaseLost, Unavailable
 
 from ..backends.documents import Documents, features_of
 from ..checks.agreement import prompt_s
-from ..checks.fault_free import is_fault_free
 from ..host import Held, Host
 from ..plan import KEYS, Plan
 from .application import Application, Attempt, SimulatedClient, count_under, expect
@@ -25,6 +24,9 @@ class Extending(Application):
     idles = False
     closes = 1.0  # an open client would keep its sticky locks
     favoured = ("lose", "cut there", "cut back")
+
+    def claim_s(self, plan: Plan) -> float:
+        return 2.5 * plan.ttl_s
 
     def patience_s(self, plan: Plan) -> float:
         return super().patience_s(plan) + plan.hosts * (plan.rounds + plan.tasks) * 30 * plan.ttl_s
@@ -48,9 +50,8 @@ class Extending(Application):
 
     async def _work(self, host: Host, held: Held, lease: aio.Lease, first_s: float) -> None:
         """Extend a lease that lasts at most ``first_s`` more, up to three times. Sometimes wait for its end."""
-        plan, random, now = host.plan, host.random, host.runtime.now
+        random, now = host.random, host.runtime.now
         ttl_s = held.claim_state.claim.ttl_s
-        is_calm = is_fault_free(plan) and not plan.has_slow_messages and not self.backend.notice_s
         promised, latest = now() + lease.remaining_s, now() + first_s
         for _ in range(random.randrange(4)):
             seconds, was_lost = ttl_s * random.choice((0.1, 0.8, 2.5)), not lease.is_held
@@ -62,13 +63,12 @@ class Extending(Application):
                 await host.runtime.sleep(max(0.0, promised - now()) * 0.9 * random.random())
                 lease.ensure_held()
             except LeaseLost:
-                expect(host, not is_calm or now() >= promised, "an extended lease lasts as long as was asked")
+                expect(host, now() >= promised, "an extended lease lasts as long as was asked", key=held.key)
                 raise
         await count_under(host, held)
         if random.random() < 0.4:
             await lease.wait_lost(max(0.0, latest - now()) + ttl_s / 10)
-            is_paused = plan.has("pause", "pause in a write", "pause before signals", "sleep")
-            expect(host, not lease.is_held or not plan.tame or is_paused, "a lease without progress ends")
+            expect(host, not lease.is_held, "a lease without progress ends", key=held.key)
 
 
 class Several(Application):
@@ -119,7 +119,7 @@ class Claimants(Application):
         lock = client.lock(name, **options) if permits == 1 else client.semaphore(name, permits, **options)
         with Attempt(host, lock._spec.turnstile.address) as attempt:
             await lock.waiters()  # a client's first request may take seconds, which are no wait in the queue
-            asked_at = now()
+            asked_at, about = now(), {"key": attempt.key, "since": host.environment.scheduler.now}
             async with lock as lease:
                 with attempt.holding(lease):
                     got_at = now()
@@ -127,15 +127,14 @@ class Claimants(Application):
                     looked_at, holders, seen_at, waiters = now(), await lock.holders(), now(), await lock.waiters()
                     expect(host, len(holders) <= permits, "a look shows no more holders than fit")
                     expect(host, not any(one.held_s for one in waiters), "a waiter has not held the lock")
-                    if is_fault_free(plan) and not plan.has_slow_messages:
-                        mine = [one for one in holders if one.token == lease.token]
-                        expect(host, [(one.owner, one.payload) for one in mine] == [(host.name, payload)], SEES_ITSELF)
-                        slack_s = prompt_s(plan, host.backend) + UNNOTED_S + (seen_at - asked_at) / 50
-                        slack_s += _skew_s(host)
-                        for one in mine:
-                            is_right = looked_at - got_at - slack_s <= one.held_s <= seen_at - got_at + slack_s
-                            is_right &= abs(one.waited_s - (got_at - asked_at)) <= slack_s
-                            expect(host, is_right, "held and waiting time are apart", seen=repr(one))
+                    mine = [one for one in holders if one.token == lease.token]
+                    is_seen = [(one.owner, one.payload) for one in mine] == [(host.name, payload)]
+                    expect(host, is_seen, "a holder finds itself among the holders", **about)
+                    slack_s = prompt_s(plan, host.backend) + UNNOTED_S + (seen_at - asked_at) / 50 + _skew_s(host)
+                    for one in mine:
+                        is_right = looked_at - got_at - slack_s <= one.held_s <= seen_at - got_at + slack_s
+                        is_right &= abs(one.waited_s - (got_at - asked_at)) <= slack_s
+                        expect(host, is_right, "held and waiting time are apart", seen=repr(one), **about)
         return attempt.acquired
 
 
@@ -146,8 +145,6 @@ def _skew_s(host: Host) -> float:
     dates: list[float] = [other.clock.wall() for other in host.environment.hosts]
     return max(dates) - min(dates)
 
-
-SEES_ITSELF = "a holder finds itself among the holders"
 
 UNNOTED_S = 0.1
 """PostgreSQL counts a shorter wait as held."""

@@ -156,7 +156,7 @@ class Use:
         async with self._lock(max_hold_s=max_hold_s) as lease:
             with self.attempt.holding(lease):
                 await lease.wait_lost(max_hold_s + 2 * plan.ttl_s)
-                expect(host, not (plan.tame and lease.is_held), "a lease ends after max_hold_s")
+                expect(host, not lease.is_held, "a lease ends after max_hold_s", key=self.attempt.key)
 
     async def handed_to_a_task(self) -> None:
         """Let a task acquire the lock and end. Work under its lease, and let a third task release the lock."""

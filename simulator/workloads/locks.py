@@ -11,6 +11,7 @@ from holdfast.model import UNBOUNDED, Turnstile
 from ..host import Held, Host
 from ..plan import LEAST_TTL_S, Plan
 from .base import Workload, acquire_lease, do_work, increment, open_cell, release_lease
+from .registers import count_from, read_register, register
 
 
 def strategy_of(host: Host) -> Strategy:
@@ -103,7 +104,7 @@ class ReadWrite(Workload):
         return UNBOUNDED
 
     async def round(self, host: Host) -> bool:
-        plan, writes = host.plan, host.random.random() < self.writers
+        writes = host.random.random() < self.writers
         turnstile = Turnstile("rwlock", host.key(), UNBOUNDED)
         held = await acquire_lock(host, LockSpec(turnstile, UNBOUNDED if writes else 1, ttl_s=host.ttl_s()))
         if held is None:
@@ -112,7 +113,7 @@ class ReadWrite(Workload):
             await read_modify_write(host, held)
         else:
             await do_work(host)
-            if plan.tame and held.lease.is_held:
+            if held.lease.is_held:
                 id = host.new_id()
                 host.note("call", id=id, op="read", key=register(held.key))
                 host.note("done", id=id, value=host.environment.files.get(register(held.key)))
@@ -142,25 +143,11 @@ async def acquire_lock(host: Host, spec: LockSpec) -> Held | None:
 async def read_modify_write(host: Host, held: Held) -> None:
     """Increment two shared counters under the lease ``held``, with a pause between reading and writing them.
 
-    The first counter is fenced: it refuses writes from former lock holders. The second relies on the lock alone. It is
-    skipped in simulated runs whose faults make leases unsafe, such as clock jumps.
+    The first counter is fenced: it refuses writes from former lock holders. The second relies on the lock alone.
     """
-    plan, store, outside = host.plan, host.environment.files, register(held.key)
-    seen = store.get(outside, 0)
+    seen = read_register(host, held)
     opening = await open_cell(host, held.key, held)
     await do_work(host)
     if opening is not None:
         await increment(host, opening)
-    if plan.tame and held.id in host.held and held.lease.is_held:
-        id = host.new_id()
-        host.note("call", id=id, op="incr", key=outside)
-        store[outside] = seen + 1
-        host.note("done", id=id, value=seen + 1)
-
-
-def register(key: str) -> str:
-    """Return the name under which the simulator stores a shared counter for the lock ``key``.
-
-    The counter is a plain read/write register. It does not check fencing tokens, so only the lock protects it.
-    """
-    return f"register of {key}"
+    count_from(host, held, seen)

@@ -15,7 +15,7 @@ from ..clocks import DRIFT
 from ..host import Host
 from ..plan import Plan
 from .application import Application, Attempt, Call, SimulatedClient, count_under, expect
-from .once import keep_s, keeps_claims
+from .once import keep_s
 from .rate_limits import RateLimit
 
 
@@ -73,7 +73,7 @@ class Mistakes(Application):
 
     async def round(self, host: Host) -> bool:
         program = _Program(host)
-        if not keeps_claims(host.plan) or host.random.random() < 0.5:  # the others need an engine that forgets nothing
+        if host.random.random() < 0.5:
             with Attempt(host, "lock:x") as attempt:
                 await program.holder(attempt)
             return attempt.acquired
@@ -155,6 +155,7 @@ class _Program:
         """Return from `once` what cannot be stored. The key has had its run, until it is forgotten."""
         host, scheduler, runs = self._host, self._host.environment.scheduler, list[object]()
         once = self._hf.once(self.name, keep_s(host.plan), ttl_s=self._ttl_s)
+        about = {"key": self.name, "since": scheduler.now}
         kept_until = scheduler.now + keep_s(host.plan) * (1 - DRIFT)
 
         async def work(result: object) -> object:
@@ -166,7 +167,7 @@ class _Program:
         with contextlib.suppress(NoResult):
             await once.call(work, "again")
         if scheduler.now < kept_until:
-            expect(host, len(runs) == 1, "a key whose result could not be stored does not run again")
+            expect(host, len(runs) == 1, "a key whose result could not be stored does not run again", **about)
             await once.forget()
             expect(host, await once.call(work, "anew") == "anew", "a key runs again after forget()")
 
@@ -181,4 +182,10 @@ class _Program:
             except Misuse as error:
                 refusal = str(error)
             if member is not None and not member.ended and not member.is_over(host.clock.now()):
-                expect(host, words in refusal, "a member that clashes with a live one is refused", error=refusal)
+                expect(
+                    host,
+                    words in refusal,
+                    "a member that clashes with a live one is refused",
+                    key=self.name,
+                    error=refusal,
+                )

@@ -14,7 +14,6 @@ from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
 
 from ..clocks import DRIFT, EPOCH_S
-from ..evictor import EVICTIONS
 from ..host import Host
 from ..plan import Plan
 from .application import Application, Call, SimulatedClient, check_promises, expect
@@ -28,11 +27,6 @@ class Failed(Exception):
 
 def at_most_once(plan: Plan) -> bool:
     return plan.seed // 2 % 2 == 1
-
-
-def keeps_claims(plan: Plan) -> bool:
-    """Return whether nothing in the run takes a claim away early. A reboot ends all claims on SQLite."""
-    return plan.tame and not plan.has(*EVICTIONS, "reboot", "power cut")
 
 
 def keep_s(plan: Plan) -> float:
@@ -115,8 +109,6 @@ class OncePer(OnceWorkload):
         return not call.error
 
     def check(self, plan: Plan, events: list[Event], verdict: Verdict) -> None:
-        if not plan.tame or plan.has("power cut"):  # the engine may forget what was written
-            return
         succeeded, last = successes(events), dict[int, Event]()
         in_doubt = {event["id"] for event in events if event["what"] == "call"} if at_most_once(plan) else set()
         in_doubt -= {event["id"] for event in events if event["what"] == "done"}
@@ -127,7 +119,7 @@ class OncePer(OnceWorkload):
                 verdict.checked += 1
                 earlier = last.get(event["tick"])
                 if earlier is not None and (at_most_once(plan) or earlier["id"] in succeeded):
-                    verdict.add("twice", f"tick {event['tick']} ran twice", earlier, event)
+                    verdict.add("tick twice", f"tick {event['tick']} ran twice", earlier, event)
                 last[event["tick"]] = runs[event["id"]] = event
             if event["what"] == ("ran" if at_most_once(plan) else "worked"):
                 newest = max(newest, runs[event["id"]]["tick"])
@@ -153,11 +145,10 @@ class Marking(OnceWorkload):
         return super().rest_s(plan) + 1.02 * keep_s(plan)
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
-        verdict = Verdict("left")
-        if hosts[0].plan.tame and not hosts[0].plan.has("step back"):
-            verdict.checked += 1
-            for address, claim_id, _ in hosts[0].backend.status():
-                verdict.add("claim", f"{claim_id} is still in {address} after its time to live")
+        verdict, environment = Verdict("left", checked=1), hosts[0].environment
+        for address, claim_id, _ in hosts[0].backend.status():
+            environment.note("stands", key=address, claim=claim_id)
+            verdict.add("claim", f"{claim_id} is still in {address} after its time to live", environment.events[-1])
         return [*super().check_final_state(hosts), verdict]
 
 
@@ -199,7 +190,7 @@ class Once(Marking):
             elif what == "ran":
                 verdict.checked += 1
                 earlier = binding.get(event["key"])
-                if keeps_claims(plan) and earlier is not None and event["at"] < earlier["at"] + lasts_s:
+                if earlier is not None and event["at"] < earlier["at"] + lasts_s:
                     verdict.add("twice", f"{event['key']} ran twice within {lasts_s:g} s", earlier, event)
                 if at_most_once(plan):
                     binding[event["key"]] = calls[id]
@@ -231,7 +222,7 @@ class QueuedOnce(Marking):
         calls: dict[str, Event] = {}
         waiting: dict[str, Event] = {}
         unmarked: dict[str, float] = {}
-        for event in events if keeps_claims(plan) else ():
+        for event in events:
             what, id = event["what"], event.get("id", "")
             if what == "call":
                 calls[id] = event

@@ -137,6 +137,7 @@ class Partitions(Workload):
     """
 
     protocol = "partitions"
+    records_asks = False
     idles = False  # members that stay would renew their leases through all those hours
     fair = False
     tasks = (1, 1, 1, 2)
@@ -177,17 +178,7 @@ class Partitions(Workload):
         return True
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        """Check the events of a simulated run. In addition to the usual checks, verify that no
-        partition had two owners at once.
-
-        Some runs inject faults that make leases unsafe, such as clock jumps. They skip the check of owners, and also
-        the check that fencing tokens rise. That check needs to know when each lease was requested, but members only
-        record when they got it. It could therefore raise false alarms in such runs.
-        """
-        verdicts = super().judge(plan, events)
-        if plan.tame:
-            return [*verdicts, owners.check(events)]
-        return [verdict for verdict in verdicts if verdict.name != "tokens"]
+        return [*super().judge(plan, events), owners.check(events)]
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         """Check that, once the simulated run is over, all partitions are divided evenly among the

@@ -10,7 +10,6 @@ from holdfast.lab.history import Event
 
 from ..checks.agreement import prompt_s
 from ..clocks import DRIFT
-from ..evictor import EVICTIONS
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
 from .base import Workload
@@ -46,16 +45,13 @@ class RateLimit(Workload):
             host.note("refused", id=id)
             return False
         # The period begins when the engine counts the call. If nothing was disturbed, that was a moment ago.
-        if environment.disturbed_until < began:
+        if environment.breaches.disturbed_until(rules.turnstile.address) < began:
             began = max(began, environment.scheduler.now - prompt_s(plan, host.backend))
         host.note("done", id=id, counted_after=began)
         return True
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = [progress.check(events)]
-        if plan.tame and not plan.has(*EVICTIONS, "reboot", "power cut"):  # a reboot ends all claims on SQLite
-            verdicts.append(check_rate(events, plan.permits[0], plan.ttl_s * (1 - DRIFT)))
-        return verdicts
+        return [progress.check(events), check_rate(events, plan.permits[0], plan.ttl_s * (1 - DRIFT))]
 
 
 def check_rate(events: list[Event], calls: int, per_s: float) -> Verdict:

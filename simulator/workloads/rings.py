@@ -15,7 +15,6 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import UNBOUNDED
 
-from ..checks import fault_free
 from ..faults import SERVER, Fault
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
@@ -101,7 +100,7 @@ class Ring(Workload):
             except (HoldfastError, Interrupted):
                 pass
             else:
-                host.note("drained", node=server.address)
+                host.note("drained", key="group:x", node=server.address)
                 await do_work(host)
         await release_lease(host, server.held, server.release)
         return True
@@ -120,21 +119,17 @@ class Ring(Workload):
         return [verdict]
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = [*super().judge(plan, events), check_promises(events)]
-        is_fast = fault_free.is_fault_free(plan.but(tame=True, faults=())) and not plan.has_slow_messages
-        if is_fast and all(fault.on == SERVER and fault.kind in OUTAGES for fault in plan.faults):
-            verdicts.append(check_steadiness(events, checks_drains=not plan.faults))
-        return verdicts
+        return [*super().judge(plan, events), check_promises(events), check_steadiness(events)]
 
 
 def _note(host: Host, event: RouteEvent) -> None:
-    host.note("ring", change=event.kind, node=event.node)
+    host.note("ring", key="group:x", change=event.kind, node=event.node)
     if (ring := host.memory.get("ring")) is not None:
         expect(host, (event.node in ring) == (event.kind != "removed"), "a hook sees the ring after the change")
 
 
-def check_steadiness(events: Sequence[Event], *, checks_drains: bool) -> Verdict:
-    """Check a run in which only the engine fails: no ring drops a node that serves, or keeps one that has drained."""
+def check_steadiness(events: Sequence[Event]) -> Verdict:
+    """Check that no ring drops a node that serves, or keeps one that has drained."""
     verdict = Verdict("steadiness")
     serving: set[str] = set()
     rings: dict[str, set[str]] = {}
@@ -151,7 +146,7 @@ def check_steadiness(events: Sequence[Event], *, checks_drains: bool) -> Verdict
             rings[event["who"]].remove(node)
             if node in serving:
                 verdict.add("dropped", f"the ring of {event['who']} dropped {node}, which serves", event)
-        elif what == "drained" and checks_drains:
+        elif what == "drained":
             verdict.checked += 1
             for who in (who for who, nodes in rings.items() if node in nodes):
                 verdict.add("undrained", f"the ring of {who} still has {node}, which has drained", event)

@@ -124,7 +124,7 @@ class Routing(Workload):
             for node in ring.nodes:
                 key = next(key for key in range(1000) if ring.get_node(key) == node)
                 answer = await self._call(host, key)
-                expect(host, answer == node or host.plan.faults, "a node that is well again is taken back", node=node)
+                expect(host, answer == node, "a node that is well again is taken back", node=node)
             expect(host, not router._routes._load, "each try has ended")
         return True
 
@@ -151,7 +151,7 @@ class Routing(Workload):
             answer = "failed"
         except Interrupted:
             pass
-        host.note("answer", call=id, node=answer, took_s=scheduler.now - began, start=host.starts)
+        host.note("answer", call=id, node=answer, since=began, start=host.starts)
         return answer
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
@@ -161,7 +161,7 @@ class Routing(Workload):
 def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
     """Check each router's sends against its own events, its budget, and what one failing node may cost a call."""
     verdict, fleet = Verdict("routes"), Fleet(plan.seed)
-    survives = len(fleet.troubles) == 1 and not fleet.changes and not plan.faults
+    survives = len(fleet.troubles) == 1 and not fleet.changes
     budgets: dict[object, float] = {}
     avoided: set[object] = set()
     trials: dict[object, str] = {}  # the call that tests each avoided node
@@ -195,6 +195,6 @@ def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
                 verdict.add("pestered", f"{event['who']} does not leave {event['node']} alone", event)
         elif event["what"] == "answer":
             trials = {tested: trial for tested, trial in trials.items() if trial != call}
-            if survives and (event["node"] == "failed" or event["took_s"] > 1.01 * (TIMEOUT_S + ANSWER_S)):
+            if survives and (event["node"] == "failed" or event["at"] - event["since"] > 1.01 * (TIMEOUT_S + ANSWER_S)):
                 verdict.add("felt", f"{call} failed or took too long, though only one node had trouble", event)
     return verdict

@@ -8,6 +8,7 @@ from holdfast.core.guarded_record import GuardedRecord, Record
 from holdfast.core.session import Session
 from holdfast.model import NEVER_S
 
+from ..checks.breaches import Assumption
 from ..host import Host
 
 
@@ -18,7 +19,7 @@ def slowed(host: Host, record: GuardedRecord, reads: list[float]) -> GuardedReco
     async def hesitate(chance: float) -> None:
         if host.plan.seed % 4 and host.random.random() < chance:
             pause_s = 1.5 * host.plan.ttl_s * host.random.random()
-            environment.disturb(environment.scheduler.now + pause_s)
+            environment.breaches.delayed(Assumption.RUNNING, environment.scheduler.now + pause_s, host.name)
             await host.runtime.sleep(pause_s)
 
     class Slow(GuardedRecord):

@@ -6,13 +6,14 @@ from holdfast.aio import WorkerId
 from holdfast.core import worker_ids
 from holdfast.core.locks import lease as leases
 from holdfast.errors import AcquireTimeout, HoldfastError
-from holdfast.lab.checkers import Verdict, admission, progress, tokens
+from holdfast.lab.checkers import Verdict, admission, progress
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S
 
 from ..checks import fault_free
 from ..checks.agreement import check_acquired, settle_s
 from ..checks.calls import calls_of
+from ..checks.token_order import check_tokens
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
 from .base import Workload, do_work, release_lease
@@ -20,6 +21,11 @@ from .base import Workload, do_work, release_lease
 
 def count_of(plan: Plan) -> int:
     return (2, 3, 20)[plan.seed % 3]
+
+
+def _disturbed_until(host: Host) -> float:
+    keys = ["x", *(f"x/{number}" for number in range(count_of(host.plan)))]
+    return max(map(host.environment.breaches.disturbed_until, keys))
 
 
 class WorkerIds(Workload):
@@ -40,14 +46,14 @@ class WorkerIds(Workload):
             with Exposed(host):
                 lease = await worker_ids.acquire(host.session, WorkerId, "x", count_of(plan), host.ttl_s(), timeout_s)
         except AcquireTimeout:
-            host.note("refused", id=id, number=count_of(plan), disturbed_until=host.environment.disturbed_until)
+            host.note("refused", id=id, number=count_of(plan), disturbed_until=_disturbed_until(host))
             return False
         except (HoldfastError, Interrupted):
             host.note("unknown", id=id)
             return False
         claim_state, key = leases.claim_state_of(host.session, lease), f"worker:x/{lease.number}"
         check_acquired(host, claim_state)
-        host.note("done", id=id, number=lease.number, disturbed_until=host.environment.disturbed_until)
+        host.note("done", id=id, number=lease.number, disturbed_until=_disturbed_until(host))
         host.note("ask", key=key, id=id, weight=1)
         held = host.own(id, key, claim_state, lease)
         await do_work(host)
@@ -56,10 +62,8 @@ class WorkerIds(Workload):
         return was_held
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = [progress.check(events), tokens.check(events)]
-        if plan.tame:
-            verdicts += [admission.check(events), check_smallest(plan, events)]
-        return [*verdicts, fault_free.check(events)] if fault_free.is_fault_free(plan) else verdicts
+        verdicts = [progress.check(events), *check_tokens(events), admission.check(events)]
+        return [*verdicts, check_smallest(plan, events), fault_free.check(events)]
 
 
 def check_smallest(plan: Plan, events: list[Event]) -> Verdict:

@@ -66,7 +66,7 @@ class Bug(NamedTuple):
 
 BUGS = {
     "a tick runs on both sides of a boundary": Bug(
-        "once-per", "once: twice", once.Periods, "due", "< self.slack_s", "< 0"
+        "once-per", "once: tick twice", once.Periods, "due", "< self.slack_s", "< 0"
     ),
     "a tick just before a boundary is dropped": Bug(
         "once-per", "once: dropped", once.Periods, "due", "if is_next and", "if False and"

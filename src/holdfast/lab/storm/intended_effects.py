@@ -27,7 +27,7 @@ def excused(events: Iterable[Event]) -> list[Event]:
     flushes = [event for event in events if _is(event, "flush")]
     found = list(_in_epochs(events, flushes)) if flushes else events
     return by_time(
-        [*_unlogged_expiries(events), *_evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
+        [*_unlogged_expiries(events), *evictions(events), *_flushed(events, flushes), *_drops(events, flushes), *found]
     )
 
 
@@ -60,7 +60,7 @@ def surely_waited(
     return sum(one.weight for one in rivals) + claim.weight > capacity
 
 
-def _evictions(events: list[Event]) -> Iterator[Event]:
+def evictions(events: list[Event]) -> Iterator[Event]:
     """Yield a "lost" at the start of its eviction for each holder that noticed within one TTL."""
     # By the claim's id, because its token can change on a quorum.
     owns: dict[Name, list[Event]] = {}

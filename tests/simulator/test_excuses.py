@@ -1,0 +1,71 @@
+"""An excuse covers one name for one stretch of time, and names the assumption that was broken."""
+
+from __future__ import annotations
+
+import pytest
+
+from holdfast.lab.checkers import Verdict
+from simulator.checks import excuses
+from simulator.checks.breaches import LONG_AGO, Assumption, Breach, Breaches
+from simulator.environment import Environment
+from simulator.faults import Fault
+from simulator.protocols import plan_of
+from simulator.simulation import run
+
+
+def broken(assumption: Assumption, host: str = "") -> Breaches:
+    """Return a breach for the name x from 10 s to 11 s, with effects up to 12 s."""
+    breaches = Environment(plan_of("lock", 1), one_connection=False).breaches
+    breaches.all.append(Breach(assumption, {"x"}, 10.0, 11.0, 12.0, spreads_until=11.0, host=host))
+    return breaches
+
+
+def passes(
+    breaches: Breaches, check: str = "admission", key: str = "lock:x", at: float = 11.5, who: str = "h0"
+) -> bool:
+    verdict, event = Verdict(check), {"at": at, "what": "own", "who": who, "key": key}
+    verdict.add("wrong", "something is wrong", event)
+    assert len(excuses.apply([verdict], [event], breaches)) == verdict.ok
+    return verdict.ok
+
+
+def test_a_violation_passes_for_the_name_and_the_time_of_a_breach() -> None:
+    assert passes(broken(Assumption.CLAIMS_KEPT))
+
+
+def test_an_excuse_does_not_cover_another_name() -> None:
+    assert not passes(broken(Assumption.CLAIMS_KEPT), key="lock:y")
+
+
+@pytest.mark.parametrize("at", [9.9, 12.1])
+def test_an_excuse_does_not_cover_another_time(at: float) -> None:
+    assert not passes(broken(Assumption.CLAIMS_KEPT), at=at)
+
+
+def test_a_breach_excuses_only_the_checks_that_rest_on_its_assumption() -> None:
+    assert not passes(broken(Assumption.RUNNING))
+    assert not any(passes(broken(assumption), "tokens") for assumption in Assumption)
+
+
+def test_the_pause_of_one_host_does_not_excuse_the_lost_lease_of_another() -> None:
+    breaches = broken(Assumption.RUNNING, host="h0")
+    assert passes(breaches, "fault_free", who="h0")
+    assert not passes(breaches, "fault_free", who="h1")
+
+
+def test_a_disturbance_of_one_name_does_not_extend_the_bounds_of_another() -> None:
+    breaches = broken(Assumption.CONNECTED)
+    assert (breaches.disturbed_until("lock:x"), breaches.disturbed_until("lock:y")) == (11.0, LONG_AGO)
+
+
+def test_a_run_reports_the_assumption_behind_each_excuse() -> None:
+    plan = plan_of("lock", 1)
+    pause = Fault(0.0, "pause", 0, 6.0, step="open", moment="before it is sent", within_s=5.0)
+    outcome = run(
+        plan.but(
+            hosts=1, tasks=1, rounds=1, keys=1, ttl_s=3.0, least_ttl_s=3.0, think_s=0.0, idle_until=0.0, base_s=0.001,
+            has_slow_messages=False, rates=(1.0, 1.0), constants=(), faults=(pause,),
+        )
+    )  # fmt: skip
+    assert outcome.ok
+    assert [(one.check, one.assumption) for one in outcome.excused] == [("fault_free", Assumption.RUNNING)]
