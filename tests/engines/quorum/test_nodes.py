@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 import holdfast
@@ -19,14 +20,15 @@ from holdfast._transport.redis.protocol import ErrorReply
 from holdfast.contract import Request
 from holdfast.engines import engine_for
 from holdfast.engines.quorum.engine import QuorumEngine, QuorumOperation
-from holdfast.engines.quorum.nodes import QuorumNodes
+from holdfast.engines.quorum.nodes import QuorumNode, QuorumNodes
 from holdfast.engines.quorum.rounds import QuorumRound, answered_by, everywhere, majority
 from holdfast.engines.quorum.scripts import TAKE
+from holdfast.engines.quorum.signals import WakeupVotes
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.quorum import QuorumServers, url_of
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.model import UNBOUNDED, Claim, ClaimStatus, State, Turnstile
+from holdfast.model import ADMITTED, NUDGE, UNBOUNDED, WANTED, Claim, ClaimStatus, Signal, State, Turnstile
 from tests.support.engines import EXCLUSIVE
 from tests.support.quorum_model import Node, Rules
 from tests.support.seeds import scaled
@@ -183,6 +185,25 @@ def test_one_host_that_does_not_exist_is_done_without(three: Three, take: Take, 
 def test_without_a_majority_the_first_call_says_so(three: Three, take: Take) -> None:
     with pytest.raises(Unavailable, match="of 3 nodes served"):
         take(url_of([three[0].port, free_port(), free_port()]), 1.0)
+
+
+def test_each_outage_of_a_node_is_logged_once_and_the_node_is_tried_within_a_second(caplog: Any) -> None:
+    caplog.set_level("INFO", "holdfast.quorum")
+    now = Mock(return_value=100.0)
+    node = QuorumNode(Mock(), now, lambda: 0.5)
+    for _ in range(2):
+        for _ in range(20):
+            node.failed(Unavailable("refused"))
+            assert (node.is_down, node.may_connect()) == (True, False)
+            now.return_value += 1.0
+            assert node.may_connect()
+        for _ in range(2):
+            node.connected(Mock())
+        assert not node.is_down
+    assert [record.levelname for record in caplog.records if record.name == "holdfast.quorum"] == [
+        "WARNING",
+        "INFO",
+    ] * 2
 
 
 def test_a_server_that_does_not_say_in_time_who_it_is_is_no_bad_node() -> None:
@@ -345,6 +366,26 @@ def test_a_node_of_the_model_answers_as_the_scripts_do(three: Three) -> None:
     agree()
 
 
+def test_a_waiter_is_woken_once_for_each_majority_that_signals_it() -> None:
+    delivered: list[Signal] = []
+    votes = WakeupVotes(3, delivered.append)
+    for node, claim, wakes in [
+        (0, "a", 0),
+        (0, "a", 0),
+        (1, "b", 0),
+        (1, "a", 1),
+        (2, "a", 0),
+        (0, "a", 1),
+        (2, "b", 1),
+    ]:
+        votes.receive(node, Signal(ADMITTED, claim))
+        assert delivered == [Signal(NUDGE, claim)] * wakes
+        delivered.clear()
+    for _ in range(2):
+        votes.receive(0, Signal(WANTED, "a"))
+    assert delivered == [Signal(WANTED, "a")] * 2, "other signals need no majority"
+
+
 def test_any_two_majorities_meet() -> None:
     for size in range(3, 10):
         assert 2 * majority(size) > size
@@ -394,6 +435,7 @@ def test_a_lock_answers_as_a_free_or_a_held_one_in_whatever_order(three: Three) 
             max_size=20,
         )
     )
+    @example([("enter", "b"), ("enter", "a"), ("nowait", "a"), ("renew", "a")])
     def agree(steps: list[tuple[str, str]]) -> None:
         engine = QuorumEngine(url_of(three))
         link = engine.blocking_link()
@@ -411,7 +453,7 @@ def test_a_lock_answers_as_a_free_or_a_held_one_in_whatever_order(three: Three) 
                 there = id == holder or id in waiting
                 if step in ("enter", "nowait"):
                     status = enter(claim, step == "nowait")
-                    refused = State.BUSY if step == "nowait" else State.WAITING
+                    refused = State.BUSY if step == "nowait" and id not in waiting else State.WAITING
                     if id in stones:
                         assert status.state is State.TOMBSTONED
                     elif holder:

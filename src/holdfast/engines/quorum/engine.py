@@ -111,6 +111,8 @@ class QuorumEngine:
         return _request("enter", lambda nodes: self._take(nodes, turnstile, claim, waits=not nowait), claim_id=claim.id)
 
     def _take(self, nodes: QuorumNodes, turnstile: Turnstile, claim: Claim, *, waits: bool) -> Operation[ClaimStatus]:
+        # A claim that already waits stays in the nodes' queues, so a repetition with nowait must not call it BUSY.
+        waits = waits or claim.id in self._waiting
         yield from nodes.announce(claim.ttl_s * 1000)
         attempt = self._attempt(turnstile, claim, next(self._attempts), waits)
         status = yield from protocol.take(nodes.size, attempt, waits, nodes.random)
