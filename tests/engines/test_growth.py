@@ -115,6 +115,11 @@ def test_new_names_delete_old_rows_between_the_cleanups(
 ) -> None:
     monkeypatch.setattr("holdfast.engines.postgres.cleanup.RowCleanup.due", lambda self: None)
     old = rows()
+    with psycopg.connect(postgres_url) as connection:  # the oldest names are still in use, and must not hide the others
+        connection.execute(
+            "INSERT INTO holdfast.turnstile (id, address, touched) OVERRIDING SYSTEM VALUE"
+            " SELECT -number, number::text::bytea, holdfast.now_us() FROM generate_series(1, 200) number"
+        )
     with holdfast.connect(postgres_url) as hf:
         for number in range(1000):
             hf.lock(f"order:{number}").acquire().release()

@@ -90,14 +90,15 @@ def test_only_the_keys_of_a_failing_node_move_and_each_to_its_next_node(fleet: F
     assert fleet.router.avoided() == {"a": "ConnectionRefusedError: refused"}
 
 
-def test_a_node_is_tested_by_one_call_at_a_time_and_taken_back(fleet: Fleet) -> None:
+@pytest.mark.parametrize("idle_s", [0, 10 * TRIAL_S])
+def test_a_node_is_tested_by_one_call_at_a_time_and_taken_back(fleet: Fleet, idle_s: float) -> None:
     key = fleet.key_of("a")
     fleet.refuse("a")
     other = fleet.call(key)
     fleet.refuse()
     fleet.now += 0.09
     assert fleet.call(key) == other
-    fleet.now += 0.02
+    fleet.now += 0.02 + idle_s
     beside: list[str] = []
 
     def meanwhile(_: str) -> None:

@@ -254,6 +254,29 @@ def test_a_put_does_not_wait_for_a_silent_node_if_another_can_catch_up(written: 
     assert written.put(FENCE, 3, b"three", silent=[2]).accepted
 
 
+def test_a_read_waits_for_a_silent_node_only_if_too_few_others_know_the_cell(written: Three) -> None:
+    assert written.read(silent=[2]).value == b"one"
+    written.nodes[0].wipe()
+    with pytest.raises(AssertionError, match="waits for a silent node"):
+        written.read(silent=[2])
+
+
+@pytest.mark.parametrize("later", ["put", "opening", "next holder", "drop"])
+def test_a_delayed_copy_for_a_node_that_was_behind_undoes_nothing_later(written: Three, later: str) -> None:
+    written.put(FENCE, 2, b"two", away=[0])
+    slow = Running(written.nodes, cells.put(written.cell, cells.PutArguments(FENCE, 3, "slow", b"three", ())))
+    slow.step()
+    slow.step()  # it has fetched the copy for node 0
+    if later == "drop":
+        written.drop(away=[2])
+    else:
+        fence = {"put": FENCE, "opening": FENCE._replace(opening=2), "next holder": NEXT}[later]
+        version = 4 if later == "put" else written.open(fence, away=[2]).version
+        assert written.put(fence, version, b"four", away=[2]).accepted
+    slow.finish()
+    assert written.read(away=[1]).value == (None if later == "drop" else b"four")
+
+
 def test_a_node_that_lost_its_data_gives_no_majority_to_an_earlier_holder(written: Three) -> None:
     written.open(NEXT, away=[2])
     written.nodes[0].wipe()
@@ -368,10 +391,13 @@ def test_an_opening_with_a_lower_token_that_reached_one_node_blocks_no_other(wri
     assert again.finish().accepted
 
 
-def test_a_lower_token_does_not_uncover_the_copy_of_a_node_that_missed_the_drop(written: Three) -> None:
+@pytest.mark.parametrize("away", [[], [2]])
+def test_a_lower_token_does_not_uncover_the_copy_of_a_node_that_missed_the_drop(
+    written: Three, away: list[int]
+) -> None:
     written.drop(away=[2])
     with pytest.raises(OutcomeUnknown, match="drop"):
-        written.open(FENCE._replace(token=3))
+        written.open(FENCE._replace(token=3), away=away)
     assert written.read(away=[0]) == CellSnapshot()
     written.drop()
     assert written.open(FENCE._replace(token=3)).accepted

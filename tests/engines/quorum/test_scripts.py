@@ -153,6 +153,55 @@ def test_a_delayed_write_back_does_not_revive_a_lease_after_others_have_held_the
     assert quorum.renew("mine") is State.GONE
 
 
+def test_an_emptied_node_does_not_revive_a_lease_after_others_have_held_the_lock(quorum: Quorum) -> None:
+    def renew_on_one_node(seconds: int) -> None:
+        for _ in range(seconds // 3):
+            quorum.away = [1, 2]
+            with pytest.raises(Unavailable):
+                quorum.renew("holder")
+            quorum.away = ()
+            quorum.use(3)
+
+    renew_on_one_node(12)
+    assert quorum.enter("other") is State.ADMITTED
+    quorum.leave("other")
+    quorum.databases[1].forget()
+    renew_on_one_node(15)
+    assert quorum.has_vote(1)
+    assert quorum.renew("holder") is State.GONE
+
+
+def test_an_emptied_node_takes_a_lease_that_a_majority_has_although_later_tokens_were_issued(quorum: Quorum) -> None:
+    quorum.now += 1.0
+    quorum.enter("other", turnstile=Turnstile("lock", "y", 1))
+    quorum.databases[1].forget()
+    for _ in range(5):
+        quorum.use(3)
+        assert quorum.renew("holder") is State.ADMITTED
+    quorum.away = [0]
+    assert quorum.renew("holder") is State.ADMITTED
+
+
+@pytest.mark.parametrize("id", ["holder", "waiter"])
+def test_a_late_renewal_does_not_bring_back_a_claim_that_has_left(quorum: Quorum, id: str) -> None:
+    quorum.enter("waiter")
+    (late,) = quorum.engine.renew([(LOCK, Claim(id, 1, 10.0, "inbox"))])
+    quorum.leave(id)
+    assert quorum.call(late)[id].state is quorum.renew(id) is State.GONE
+    assert id not in quorum.claims()
+
+
+def test_a_holder_keeps_its_age_and_the_length_of_its_wait_when_it_is_renewed(quorum: Quorum) -> None:
+    quorum.enter("next")
+    quorum.now += 3.0
+    quorum.leave("holder")
+    for age_s in (3.0, 5.0, 7.0):
+        assert quorum.renew("next") is State.ADMITTED
+        (view,) = quorum.call(quorum.engine.look(LOCK)).claims
+        assert (view.age_s, view.waited_s, view.remaining_s) == pytest.approx((age_s, 3.0, 10.0), abs=0.01)
+        quorum.now += 2.0
+
+
 @pytest.mark.parametrize("back_s", [0.0, HOUR_S])
 def test_a_claim_that_waits_again_keeps_no_node_beyond_its_last_renewal(quorum: Quorum, back_s: float) -> None:
     """Two such claims could otherwise keep each other from a majority for ever."""

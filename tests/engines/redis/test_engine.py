@@ -777,3 +777,14 @@ def test_threads_use_one_link_at_once(user: User) -> None:
 
 def test_a_list_of_nothing_waits_for_nothing(user: User) -> None:
     assert user.call(user.engine.list(""), timeout_s=3600) == []
+
+
+@pytest.mark.parametrize("announces", [False, True])
+def test_changes_are_published_only_for_a_turnstile_that_announces_them(
+    server: Server, user: User, announces: bool
+) -> None:
+    turnstile = Turnstile("semaphore", "two", 2, announces)
+    server.client.config_resetstat()
+    user.enter("a", turnstile)
+    user.leave("a", turnstile)
+    assert server.client.info("commandstats").get("cmdstat_publish", {"calls": 0})["calls"] == (2 if announces else 0)

@@ -134,6 +134,20 @@ def test_tokens_rise_if_the_clock_is_set_back_into_the_last_use_of_an_expired_lo
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_lock_that_stays_in_use_keeps_only_the_tombstones_that_have_not_expired(both: Both, is_held: bool) -> None:
+    lock = Turnstile("lock", "x", 1)
+    both.wait(1.0)
+    if is_held:
+        both.ask("enter", lock, Claim("holder", 1, 10 * TOMBSTONE_S, ""), False)
+    for id in ("old 1", "old 2", "old 3", "recent"):
+        both.wait(TOMBSTONE_S + 1.0 if id == "recent" else 0.001)
+        both.ask("leave", lock, id, True)
+    both.ask("enter", lock, Claim("next", 1, 10 * TOMBSTONE_S, ""), False)
+    fields = both.server.command("HKEYS", "holdfast:{:lock:x}:h")
+    assert (b"xold" in fields, b"xrecent" in fields) == (False, True)
+
+
 def test_a_lock_leaves_no_key_unless_it_is_reused_within_its_ttl(both: Both) -> None:
     lock, tokens, kept = Turnstile("lock", "x", 1), [], []
     for number, pause_s in enumerate((1.0, 101.0, -150.0, 1.0)):

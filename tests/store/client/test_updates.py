@@ -143,6 +143,17 @@ def test_what_only_the_second_node_has_is_counted() -> None:
     assert add(client, 1) == 4
 
 
+def test_no_replica_stands_in_for_the_primary_once_the_time_is_up() -> None:
+    nodes = Nodes(**CACHE)
+    client = nodes.client()
+    add(client, 1)
+    nodes.down.add(nodes.map.sets(nodes.map.partition(K))[0][0])
+    nodes.before = once(ReadRecords, lambda: setattr(nodes, "now_s", client.until()))
+    with pytest.raises(Unavailable, match="no node answered"):
+        add(client, 1)
+    assert copies(nodes) == [b"1", b"1"]
+
+
 def test_a_change_is_unknown_only_if_a_node_may_have_it() -> None:
     nodes = Nodes(**CACHE)
     client = nodes.client()

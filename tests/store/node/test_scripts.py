@@ -61,14 +61,16 @@ class RedisNode:
 
     def __init__(self, url: str, name: str = NAME) -> None:
         self.run = "run1"
+        self.replies: list[Any] = []
         self._name = name
         self._wire = RedisConnection(target_at(url, False), 5.0)
 
     def do(self, order: NodeRequest) -> Any:
         bodies, parse = pack(self._name, order)
         payload = b"".join(body if isinstance(body, bytes) else self._with_run(body) for body in bodies)
+        self.replies = self._wire.exchange(payload, len(bodies), 10.0)
         try:
-            answer = parse(self._wire.exchange(payload, len(bodies), 10.0))
+            answer = parse(self.replies)
         except Misuse as another_release:
             return another_release
         if isinstance(answer, RecordsReply) and answer.marker and markers.unpack(answer.marker).run_id != self.run:
@@ -243,6 +245,26 @@ def test_single_values_are_written_by_the_same_rules_as_others(node: RedisNode) 
         assert abs(now_ms() + left_ms - kept_until_ms) < HOUR_MS / 6 if kept_until_ms else left_ms == -1
 
 
+def test_a_plain_write_of_one_value_takes_the_short_cut(node: RedisNode) -> None:
+    origin = RequestOrigin("mine", 1)
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    for counter, expires_ms in enumerate((0, now_ms() + HOUR_MS, 0), 1):
+        node.do(WriteRecords(origin, [(RecordKey(1, b"k"), Record(WriteStamp(0, counter, 1), b"v", expires_ms))]))
+        assert node.replies == [markers.SERVING.encode()], "the full script replies with a list"
+
+
+def test_a_probe_tells_the_uptime_of_an_empty_server_and_the_process_of_a_synced_one(node: RedisNode) -> None:
+    """A new store is not founded on servers that have only just started, since they may have lost an old one."""
+    origin = RequestOrigin("mine", 1)
+    empty = node.do(ProbeNode(origin))
+    assert (empty.marker, empty.up_ms is None, empty.process) == (None, False, "")
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    node.run = "synced"
+    joined = node.do(ProbeNode(origin))
+    assert joined.up_ms is None
+    assert f"run_id:{joined.process}\r\n".encode() in node.raw(b"INFO", b"server")
+
+
 def test_what_was_deleted_is_kept_for_an_hour_however_wrong_a_clients_clock_and_a_live_value_for_ever(
     node: RedisNode,
 ) -> None:
@@ -330,6 +352,21 @@ def test_a_full_node_frees_expired_values_and_keeps_their_tombstones(node: Redis
     assert node.raw(b"PTTL", prefix + b"0001:0") > HOUR_MS / 2
     node.do(WriteRecords(origin, [(keys[2], Record(later._replace(token=1), None, now_ms()))]))
     assert not node.raw(b"EXISTS", prefix + b"expiring")
+
+
+def test_a_value_is_freed_only_once_it_has_expired_for_the_node_and_for_the_client(node: RedisNode) -> None:
+    origin, keys, stamp = RequestOrigin("mine", 1), [RecordKey(1, b"ended"), RecordKey(1, b"live")], WriteStamp(0, 1, 1)
+    ended, live = Record(stamp, b"v", now_ms() - HOUR_MS // 4), Record(stamp, bytes(1000), now_ms() + HOUR_MS // 4)
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    node.do(WriteRecords(origin, list(zip(keys, (ended, live), strict=True))))
+    node.raw(b"ZADD", f"holdfast:store:{NAME}:expiring".encode(), b"1", b"0001:live")  # left by an earlier value
+    node.raw(b"CONFIG", b"SET", b"maxmemory", b"1")
+    try:
+        for client_ms, left in ((now_ms() - HOUR_MS, ended), (now_ms() + HOUR_MS, ended._replace(value=None))):
+            node.do(ProbeNode(origin, False, client_ms))
+            assert node.do(ReadRecords(keys)).records == [left, live]
+    finally:
+        node.raw(b"CONFIG", b"SET", b"maxmemory", b"0")
 
 
 @pytest.mark.parametrize(("former_ms", "kept_ms"), [(None, 60_000), (600_000, 600_000), (0, HOUR_MS + 60_000)])

@@ -268,6 +268,45 @@ def test_reading_under_a_token_keeps_out_who_has_an_older_one() -> None:
     assert other.run(other.registers.get(K, other.until())).value == b"five"
 
 
+def test_a_read_under_a_token_never_gives_a_concurrent_write_the_version_of_the_value_before() -> None:
+    nodes = Nodes()
+    client, other = nodes.client(1), nodes.client(2)
+    old = client.run(client.registers.set(WriteItem(K, b"old"), client.until()))
+
+    def meanwhile(name: str, order: NodeRequest) -> None:
+        if isinstance(order, RaiseFence):
+            nodes.before = lambda name, order: None
+            other.run(other.registers.set(WriteItem(K, b"new"), other.until()))
+
+    nodes.before = meanwhile
+    assert client.run(client.registers.get_fenced(K, 5, client.until())).value == b"new"
+    assert not other.run(other.registers.cas(WriteItem(K, b"lost update"), old, other.until()))[0]
+
+
+@pytest.mark.parametrize(("write", "read", "rounds"), [(2, 3, 1), (2, 2, 1), (3, 1, 2)])
+def test_a_holder_reads_its_own_value_in_one_round_if_that_shows_a_write_quorum(
+    write: int, read: int, rounds: int
+) -> None:
+    nodes = Nodes(write=write, read=read)
+    client = nodes.client()
+    stamp = client.run(client.registers.put(WriteItem(K, b"v"), 5, client.until()))
+    nodes.rounds = 0
+    assert client.run(client.registers.get_fenced(K, 5, client.until()))[:2] == (stamp, b"v")
+    assert nodes.rounds == rounds
+
+
+def test_what_a_holder_has_read_under_its_token_stays_although_only_one_node_had_it() -> None:
+    nodes = Nodes()
+    client = nodes.client()
+    client.run(client.registers.put(WriteItem(K, b"old"), 5, client.until()))
+    first, _, third = nodes.map.sets(nodes.map.partition(K))[0]
+    plant(nodes, first, Record(WriteStamp(5, SOON, 9), b"half"))
+    nodes.down = {third}
+    assert client.run(client.registers.get_fenced(K, 5, client.until())).value == b"half"
+    nodes.down = {first}
+    assert client.run(client.registers.get(K, client.until())).value == b"half"
+
+
 def test_a_put_that_was_sent_before_a_newer_token_read_changes_nothing_after_that() -> None:
     """The paused holder: its heads are read, then it sleeps; meanwhile the next holder reads."""
     nodes = Nodes()
@@ -499,6 +538,20 @@ def test_what_is_for_a_node_that_is_away_goes_to_the_next_one_as_a_hint() -> Non
     ((place, record),) = nodes.shelves[spare].do(ReadHints(first, 0, 10)).records
     assert (place.key, record.value) == (K, b"v")
     assert nodes.writes_to(first) == 0
+
+
+@pytest.mark.parametrize(("write", "away", "is_needed"), [(1, 2, False), (1, 3, True), (2, 1, False), (2, 2, True)])
+def test_nodes_that_failed_recently_get_a_write_at_once_if_its_quorum_needs_them(
+    write: int, away: int, is_needed: bool
+) -> None:
+    nodes = Nodes("abcdefg", replicas=3, write=write, read=1)
+    client = nodes.client()
+    failed = nodes.map.sets(nodes.map.partition(K))[0][:away]
+    for name in failed:
+        client.health.failed(name, Unavailable("refused"))
+    client.run(client.registers.set(WriteItem(K, b"v"), client.until()))
+    assert nodes.rounds == 1
+    assert [nodes.writes_to(name) for name in failed] == [is_needed] * away
 
 
 def test_while_a_partition_moves_every_quorum_is_needed_in_both_sets() -> None:

@@ -48,3 +48,15 @@ def test_a_write_whose_answer_was_lost_does_not_come_back_over_a_later_one(nodes
     with pytest.raises(OutcomeUnknown):
         one.run(one.registers.set(WriteItem(K, b"first"), one.until()))
     assert one.run(one.registers.get(K, one.until())).value == b"later"
+
+
+def test_a_write_succeeds_while_its_key_moves_though_the_clock_of_its_writer_is_behind() -> None:
+    nodes = Nodes("ab", replicas=1, write=1, read=1)
+    one = nodes.client(1)
+    one.run(one.registers.set(WriteItem(K, b"1"), one.until()))
+    ((owner,),) = nodes.map.sets(nodes.map.partition(K))
+    nodes.map = nodes.map.begun({name: server for name, server in nodes.map.servers.items() if name != owner})
+    other = nodes.client(2)
+    other.registers.wall_ms = lambda: nodes.wall_ms() - 60_000
+    other.run(other.registers.set(WriteItem(K, b"2"), other.until()))
+    assert one.run(one.registers.get(K, one.until())).value == b"2"

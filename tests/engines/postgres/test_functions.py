@@ -1,0 +1,95 @@
+"""The SQL functions keep their promises on their fast paths, in states that clients seldom bring about."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import psycopg
+import pytest
+
+import holdfast
+
+pytestmark = pytest.mark.live
+
+HOUR_US = 3_600_000_000
+PAYLOADS = pytest.mark.parametrize("payload", [b"", bytes(2000)], ids=["fast path", "full path"])
+
+
+class Functions:
+    """A session that calls the functions as clients do."""
+
+    def __init__(self, connection: psycopg.Connection[Any]) -> None:
+        self.connection = connection
+
+    def call(self, function: str, *values: object) -> Any:
+        query = f"SELECT holdfast.{function}({', '.join(['%s'] * len(values))})"
+        return self.connection.execute(query.encode(), values).fetchall()[0][0]
+
+    def enter(self, id: bytes, ttl_us: int = HOUR_US, *, payload: bytes = b"", tied: bool = False) -> list[int]:
+        """Return the claim's state, token, whether it is wanted, and when to check again."""
+        reply = self.call("enter", b"x", id, False, 1, ttl_us, 1, "", "inbox", tied, b"", payload)
+        return list(map(int, reply.split()))
+
+    def leave(self, id: bytes) -> bool:
+        return self.call("leave", b"x", id, False, HOUR_US)
+
+    def claims(self, address: bytes) -> list[tuple[bytes, bool]]:
+        return self.connection.execute("SELECT id, admitted FROM holdfast.look(%s)", [address]).fetchall()
+
+
+@pytest.fixture
+def sql(postgres_url: str) -> Iterator[Functions]:
+    with holdfast.connect(postgres_url) as client:
+        client.lock("installs the schema").acquire().release()
+    with psycopg.connect(postgres_url, autocommit=True) as connection:
+        yield Functions(connection)
+
+
+@pytest.mark.parametrize("leaver", [b"a", b"b", b"c", b"d", b"e"])
+def test_only_the_holder_passes_a_lock_on_and_only_its_own(sql: Functions, leaver: bytes) -> None:
+    """Both locks issue the same tokens, as they may after the clock was set back."""
+    ids, tokens, last = [b"a", b"b", b"c", b"d", b"e"], {}, sql.call("now_us") + HOUR_US
+    for address in (b"other", b"x"):
+        insert = "INSERT INTO holdfast.turnstile (address, last) VALUES (%s, %s) RETURNING id"
+        ((queue,),) = sql.connection.execute(insert, [address, last])
+        for id in ids:
+            tokens[id] = int(sql.call("enter_in_turn", address, id, HOUR_US, "inbox", b"", b"").split()[1])
+    if leaver != b"a":
+        ids.remove(leaver)
+        assert sql.call("pass_on", b"x", leaver, False, HOUR_US, queue, tokens[leaver])
+    while ids:
+        assert sql.claims(b"x") == [(id, id == ids[0]) for id in ids]
+        holder = ids.pop(0)
+        assert sql.call("pass_on", b"x", holder, False, HOUR_US, queue, tokens[holder])
+    assert sql.enter(b"next")[0] == 1
+    assert sql.claims(b"other") == [(id, id == b"a") for id in tokens]
+
+
+@PAYLOADS
+@pytest.mark.parametrize("end", ["", "expiry", "closed connection"])
+def test_a_release_says_whether_the_claim_was_still_there(sql: Functions, payload: bytes, end: str) -> None:
+    sql.enter(b"a", 1 if end == "expiry" else HOUR_US, payload=payload, tied=end == "closed connection")
+    assert sql.leave(b"a") is (not end)
+
+
+@PAYLOADS
+def test_a_waiter_checks_again_when_the_lease_ahead_ends_and_not_when_a_released_one_would(
+    sql: Functions, payload: bytes
+) -> None:
+    sql.enter(b"released")
+    sql.leave(b"released")
+    sql.enter(b"holder", 3 * HOUR_US, payload=payload)
+    for id, hours, ahead in ((b"first", 5, 3), (b"second", 2, 5), (b"third", 4, 2)):
+        assert round(sql.enter(id, hours * HOUR_US, payload=payload)[3] / HOUR_US) == ahead
+
+
+@PAYLOADS
+def test_taking_a_free_lock_writes_its_row_once(sql: Functions, payload: bytes) -> None:
+    sql.leave(b"creates the row")
+    sql.connection.execute("UPDATE holdfast.turnstile SET buried = 0")
+    updates = "SELECT pg_stat_get_xact_tuples_updated('holdfast.turnstile'::regclass)"
+    with sql.connection.transaction():
+        ((before,),) = sql.connection.execute(updates)
+        assert sql.enter(b"a", payload=payload)[0] == 1
+        assert sql.connection.execute(updates).fetchall() == [(before + 1,)]
