@@ -82,9 +82,8 @@ class ZooKeeperEngine:
         return _request("leave", ClaimOperation(start, turnstile, claim_id))
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        lengths = {claim.ttl_s for _, claim in items}
-        for ttl_s in lengths:
-            alike = items if len(lengths) == 1 else [item for item in items if item[1].ttl_s == ttl_s]
+        for ttl_s in {claim.ttl_s for _, claim in items}:
+            alike = [item for item in items if item[1].ttl_s == ttl_s]
             for batch in by_turnstile(alike, RENEW_BATCH):
                 yield self._renew(batch)
 

@@ -210,8 +210,7 @@ class ZooKeeperSession:
         ending = threading.Thread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True)
         ending.start()
         ending.join(CLOSE_S if was_ready else 0.1)
-        if ending.is_alive():
-            break_connection(client)
+        break_connection(client)  # in case the server has not answered
 
     def abandon(self) -> None:
         if self.client is not None:
