@@ -571,6 +571,25 @@ def test_a_cell_is_written_under_a_lease_and_read_by_anyone(api: Api) -> None:
     api.run(scenario)
 
 
+@pytest.mark.parametrize("since", ["opened again", "was deleted", "another holder"])
+def test_an_outdated_handle_reads_no_entries(api: Api, since: str) -> None:
+    async def scenario(hf: Any) -> None:
+        cell, lease = hf.cell("c"), await go(hf.lock("x").acquire())
+        old = await go(cell.open(lease))
+        assert await go(old.entries()) == {}
+        if since != "opened again":
+            await go(cell.drop())  # a new cell may count its versions from the start
+        if since == "another holder":
+            await go(lease.release())
+            lease = await go(hf.lock("x").acquire())
+        if since != "was deleted":
+            await go(cell.open(lease))
+        with pytest.raises(StaleToken, match=since):
+            await go(old.entries())
+
+    api.run(scenario)
+
+
 def test_an_earlier_holder_is_refused_from_the_next_ones_open_on(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         first = await go(hf.lock("x").acquire())

@@ -247,3 +247,15 @@ def test_a_candidate_is_named_by_its_host_or_whole() -> None:
     assert is_named("blue", "blue"), "an owner that the user chose"
     assert not is_named("db", "db-1:4711")
     assert not is_named("db-1:47", "db-1:4711")
+
+
+@pytest.mark.parametrize("has_former", [False, True])
+def test_a_winner_that_has_not_begun_to_lead_does_not_complete_a_hand_over(api: Api, has_former: bool) -> None:
+    async def scenario(hf: Any) -> None:
+        if has_former:  # whose record stays
+            await go((await go(hf.election("e").campaign())).resign())
+        stand_by(hf, "b")
+        with pytest.raises(AcquireTimeout, match="has not begun to lead"):
+            await go(hf.election("e").hand_over("host-b", timeout_s=0.1))
+
+    api.run(scenario)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -82,3 +83,22 @@ def test_a_decorated_function_waits_as_long_as_it_may_before_it_is_skipped(
         assert await go(decorated(api, lock)) == "ran"
 
     api.run(scenario)
+
+
+@pytest.mark.parametrize("op", ["enter", "renew"])
+@pytest.mark.parametrize("fails_from", ["the start", "the release"])
+def test_a_short_outage_does_not_end_a_wait_before_its_timeout(op: str, fails_from: str) -> None:
+    async def scenario(hf: Any) -> None:
+        lease = await hf.other().lock("x").acquire()
+        hf.engine.unavailable(1, "enter", done=True)  # so the waiter has to confirm its admission
+        if fails_from == "the start":
+            hf.engine.unavailable(3, op)
+        waiter = asyncio.ensure_future(hf.lock("x").acquire(timeout_s=60))
+        await hf.clock.advance(3)
+        if fails_from == "the release":
+            hf.engine.unavailable(3, op)
+        await lease.release()
+        await hf.clock.advance(3)
+        assert (await waiter).is_held
+
+    Api("aio").run(scenario)

@@ -285,3 +285,9 @@ def test_one_look_serves_all_members_and_comes_soon_enough_for_the_shortest_leas
     assert roster.check_in_s == pytest.approx(10)
     roster.update([ClaimView("0", 0, 0, True, "", b"", 0.0, 55.0), ClaimView("x", 99, 0, True, "", b"", 0.0, 3.0)], 5.0)
     assert roster.check_in_s == pytest.approx(0.5)
+
+
+def test_without_heartbeats_the_next_look_comes_when_the_first_lease_could_end() -> None:
+    roster = Roster(8.0, shows_renewals=False)
+    roster.update([ClaimView(str(n), n, 0, True, "", b"", 0.0, float(n)) for n in (4, 2, 3)], 100.0)
+    assert roster.check_in_s == pytest.approx(2)

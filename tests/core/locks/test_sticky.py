@@ -456,3 +456,21 @@ def test_each_taking_has_a_life_of_its_own(api: Api) -> None:
 def test_taking_again_is_a_plain_function() -> None:
     assert not inspect.iscoroutinefunction(sticky.StickyLeases.reuse)
     assert not inspect.iscoroutinefunction(sticky.KeptLease.end_use)
+
+
+@pytest.mark.parametrize("is_wanted", [False, True])
+def test_passing_it_to_a_waiting_task_needs_no_engine(is_wanted: bool) -> None:
+    async def scenario(hf: Any) -> None:
+        lock = hf.lock("x", sticky=True, ttl_s=9, batch_s=7)
+        lease = await lock.acquire()
+        if is_wanted:
+            assert await hf.other().lock("x").try_acquire() is None
+        waiter = asyncio.ensure_future(take(lock))
+        await hf.clock.advance(0)
+        with hf.engine.unavailable():
+            await lease.release()
+            await hf.clock.advance(0)
+            assert waiter.done()
+        await waiter
+
+    Api("aio").run(scenario)

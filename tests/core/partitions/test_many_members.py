@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from holdfast.core.partitions import intervals, stored_shares
 from holdfast.core.partitions.assignment import Assignment
+from holdfast.core.partitions.observer import QUIET_MOST_S, QUIET_S
 from holdfast.core.partitions.worker import Worker
 from holdfast.model import CellSnapshot, Change
 from holdfast.testing.threads import FakeClient
@@ -118,3 +120,45 @@ def test_shares_hold_for_the_version_that_they_were_written_at_and_until_the_val
     assert share("id3", 9) is None
     assert share("somebody else", 7) == stored_shares.StoredShare(1, 5, 5, frozenset())
     assert stored_shares.share_in(CellSnapshot(b"an earlier release's", 7, 1, "c", {}), "id3") is None
+
+
+def assignments(hf: FakeClient) -> int:
+    return hf.partitions("p", COUNT).assignment().epoch
+
+
+@pytest.mark.parametrize(("joins", "due_s"), [(1, QUIET_S), (3, 0.12 + QUIET_S), (12, QUIET_MOST_S)])
+def test_a_burst_of_joins_gets_one_assignment_when_it_ends_or_has_lasted_too_long(
+    members: Members, joins: int, due_s: float
+) -> None:
+    members.join()
+    hf, began = members.hf, members.hf.clock.now()
+    while assignments(hf) == 1:
+        if len(members.shares) <= joins and hf.clock.now() - began >= 0.06 * (len(members.shares) - 1):
+            members.shares.append(hf.other().partitions("p", COUNT).join())
+        hf.clock.advance(0.01)
+    assert hf.clock.now() - began == pytest.approx(due_s, abs=0.04)
+
+
+@pytest.mark.parametrize("rank", [0, 1, 2, 3])
+def test_a_member_steps_in_for_older_ones_by_the_time_since_the_signal(hf: FakeClient, rank: int) -> None:
+    clients = [hf.other() for _ in range(rank + 2)]
+    shares = [client.partitions("p", COUNT, ttl_s=1000).join() for client in clients]
+    hf.clock.advance(3)
+    for client in clients[:rank]:
+        client.session.abandon("it died")
+    before, began = assignments(hf), hf.clock.now()
+    shares[-1].leave()
+    while assignments(hf) == before:
+        hf.clock.advance(0.05)
+    assert hf.clock.now() - began == pytest.approx(rank * intervals.RANK_S, abs=0.1)
+
+
+def test_a_member_does_not_ask_the_engine_whether_its_own_partitions_have_arrived(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine = members.hf.engine
+    monkeypatch.setattr(engine, "_look", look := Mock(wraps=engine._look))
+    members.join()
+    assert {call.args[0].kind for call in look.call_args_list} == {"partitions"}
+    (change,) = members.hf.partitions("p", COUNT).assignment().history
+    assert change.steps[-1].what == "every partition is with its owner"
