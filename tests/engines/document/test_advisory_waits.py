@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from unittest import mock
 
+import pytest
+
 from holdfast.engines.document.advisory_waits import AdvisoryWaits
+from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.stores.memory import MemoryStore
+from holdfast.model import Claim
 from tests.support.document_clients import LOCK
 
 
@@ -31,3 +37,18 @@ def test_a_claim_that_leaves_just_as_the_thread_is_done_is_released_once() -> No
     assert waits._thread is not None
     waits._thread.join(60)
     assert locks.release.call_count == 1
+
+
+@pytest.mark.parametrize("has_locks", [False, True])
+def test_a_waiter_costs_a_thread_only_if_the_store_has_advisory_locks(has_locks: bool) -> None:
+    class WithLocks(MemoryStore):
+        def advisory_locks(self, timeout_s: float) -> None:
+            return None
+
+    engine = DocumentEngine((WithLocks if has_locks else MemoryStore)(waits=False))
+    before = set(threading.enumerate())
+    with contextlib.closing(engine.blocking_link()) as link:
+        link.listen(lambda signal: None, lambda: None)
+        for id in "ab":
+            link.call(engine.enter(LOCK, Claim(id, 1, 600.0, link.inbox), False), 60.0)
+        assert any(one.name == "holdfast-advisory" for one in set(threading.enumerate()) - before) == has_locks

@@ -151,6 +151,23 @@ def test_renewals_and_releases_ride_on_the_write_that_has_its_turn(carrier: str)
             one._run(resumed(release))
 
 
+@pytest.mark.parametrize("ahead", ["slow", "failing"])
+def test_an_update_waits_beyond_its_timeout_only_behind_one_that_gets_answers(ahead: str) -> None:
+    one = Machine(FaultyStore())
+    until = one.deadline()
+    first = one.engine.enter(LOCK, one.claim("a"), False).body(one.client, until)
+    second = one.engine.enter(LOCK, one.claim("b"), False).body(one.client, Deadline(lambda: one.now, 2.0, NEVER_S))
+    next(first)
+    next(second)
+    until.is_failing = ahead == "failing"
+    one.now = until.expected_at = one.now + 3.0
+    if ahead == "slow":
+        assert isinstance(second.send(True), Wait)
+    else:
+        with pytest.raises(Unavailable, match="timed out waiting"):
+            second.send(True)
+
+
 def finished(operation: Any, reply: object) -> Any:
     with pytest.raises(StopIteration) as end:
         operation.send(reply)
@@ -199,6 +216,16 @@ def test_a_cell_holds_more_entries_than_a_document_and_leaves_nothing_when_it_is
     assert store.list("part.", "", 1.0) == sorted(stored["parts"])
     assert reader.call(reader.engine.drop("c"))
     assert store.list("", "", 1.0) == ["holdfast"]
+
+
+def test_a_cell_gets_no_parts_unless_its_entries_need_the_room() -> None:
+    store = SmallStore()
+    one = Machine(store)
+    version = one.call(one.engine.open("c", FENCE)).version
+    with pytest.raises(Misuse, match="write a smaller value"):
+        one.call(one.engine.put("c", FENCE, version, "1", random.Random(1).randbytes(9000), []))
+    assert one.call(one.engine.put("c", FENCE, version, "2", b"v", [Change("k", b"v")])).accepted
+    assert store.list("part.", "", 1.0) == []
 
 
 def test_a_former_holder_that_writes_parts_late_does_not_harm_those_of_the_next() -> None:

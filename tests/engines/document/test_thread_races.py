@@ -14,7 +14,7 @@ from holdfast.engines.document.following import Following
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stamps import QueueState
 from holdfast.engines.document.stores.memory import MemoryStore
-from holdfast.model import ADMITTED, CHANGED, WANTED, Signal
+from holdfast.model import ADMITTED, CHANGED, WANTED, Signal, State
 from tests.support.document_clients import LOCK, Machine
 
 FILES = (client.__file__, observed_queues.__file__)
@@ -38,6 +38,9 @@ class Race:
         found = self.store.read(key_of("queue", "", LOCK.address), 1.0)
         if found is not None and self.following._followed:
             self.ours.client.receive(LOCK, found)
+
+    def poll(self) -> None:
+        self.ours._run(self.ours.client.look(LOCK, self.ours.deadline()))
 
     def run(self, first: Callable[[], object], second: Callable[[], object]) -> None:
         def trace(frame: FrameType, event: str, _: object) -> Any:
@@ -80,6 +83,17 @@ def test_a_claim_that_is_added_while_the_last_one_leaves_is_told() -> None:
         race.other.leave("a")
         race.push()
         assert race.heard == [Signal(ADMITTED, "c")]
+
+
+def test_a_claim_is_told_of_an_admission_that_another_thread_reads_while_it_enters() -> None:
+    for race in races():
+        race.ours.leave("b")
+        states: list[State] = []
+        race.run(
+            lambda race=race, states=states: states.append(race.ours.enter("c")),
+            lambda race=race: (race.other.leave("a"), race.poll()),
+        )
+        assert race.heard == [Signal(ADMITTED, "c")] * (states == [State.WAITING])
 
 
 def test_a_claim_is_told_that_replaces_another_while_an_older_copy_is_taken_in() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from holdfast._transport.urls import StoreUrl
 from holdfast.engines import engine_for, read_url
+from holdfast.engines.common.facts import ServerAccess
 from holdfast.engines.document.stores.mongodb import MongoStore
 from holdfast.engines.document.stores.s3 import S3Store
 from holdfast.errors import Misuse
@@ -74,3 +75,20 @@ def test_every_part_is_decoded_once_and_a_plus_stays() -> None:
 
 def test_pymongo_gets_the_url_with_its_password() -> None:
     assert MongoStore(read_url("mongodb://u:p%2F@h/db"))._url == "mongodb://u:p%2F@h/db"
+
+
+@pytest.mark.parametrize(
+    ("url", "protections"),
+    [
+        ("mysql://u@h/db", (False, False, False)),
+        ("mysql://u:p@h/db", (True, False, False)),
+        ("mysql://u@h/db?ssl_ca=system", (False, True, True)),
+        ("mysql://u@h/db?ssl_ca=ca.pem&ssl_cert=me.pem", (True, True, True)),
+        ("mysql://u@h/db?unix_socket=mysql.sock", None),
+    ],
+)
+def test_the_doctor_learns_what_protects_a_connection_to_mysql(url: str, protections: tuple[bool, ...] | None) -> None:
+    pytest.importorskip("pymysql")
+    from holdfast.engines.document.stores.mysql import MySqlStore
+
+    assert MySqlStore(url).access == (protections and ServerAccess(("h",), *protections))

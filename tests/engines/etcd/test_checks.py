@@ -68,3 +68,32 @@ def test_claims_that_take_more_reads_than_before_are_asked_for_in_several_reques
     asyncio.run(run())
     assert found == ["queue"] * WAITERS + [State.WAITING] * WAITERS
     assert max(sizes) <= MAX_READS
+
+
+@pytest.mark.parametrize(
+    ("deleted", "is_last", "is_certain", "reads"),
+    [
+        (b"far", True, False, [b"own"]),
+        (b"near", False, True, [b"own", b"released"]),
+        (b"near", False, False, []),
+        (b"far", False, True, []),
+    ],
+)
+def test_a_shortcut_is_tried_only_if_the_deletion_can_prove_an_admission(
+    deleted: bytes, is_last: bool, is_certain: bool, reads: list[bytes]
+) -> None:
+    """A shortcut that fails costs a round trip before the queue is read."""
+    own: Any = Claim(key=b"own", token=9, keys=SimpleNamespace(last_released=KeyRange(b"released")))
+    queue: Any = SimpleNamespace(predecessor=lambda _: Claim(key=b"near", token=8) if is_certain else None)
+    conditions = checks.admission_conditions(own, own, queue, deleted, is_last)
+    assert [condition.key for condition in conditions] == reads
+    for condition in conditions:
+        assert condition.is_met([KeyValue(created=9, value=b"8")])
+        assert not condition.is_met([KeyValue(created=10, value=b"7")])
+        assert not condition.is_met([])
+
+
+@pytest.mark.parametrize(("blockers", "reads"), [(1, 2), (MAX_READS - 1, MAX_READS), (MAX_READS, 0)])
+def test_a_waiter_reads_only_its_blockers_if_they_fit_into_a_transaction(blockers: int, reads: int) -> None:
+    claim: Any = Claim(key=b"key", token=1)
+    assert len(checks.waiting_conditions(claim, [claim] * blockers)) == reads

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import socket
 import ssl
 import struct
@@ -10,6 +12,7 @@ import threading
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,15 +21,18 @@ pytest.importorskip("kazoo")
 from holdfast import Unavailable
 from holdfast.engines.zookeeper import connection as connections
 from holdfast.engines.zookeeper import session as sessions
+from holdfast.engines.zookeeper.async_links import AsyncZooKeeperLink
 from holdfast.engines.zookeeper.client import new_client
 from holdfast.engines.zookeeper.connection import BufferedSocket, ReplySlot
 from holdfast.engines.zookeeper.errors import exceptions
+from holdfast.engines.zookeeper.links import ZooKeeperLink
 from holdfast.engines.zookeeper.requests import Sync, states
 from holdfast.engines.zookeeper.session import ZooKeeperSession
 from holdfast.engines.zookeeper.state import OwnClaim
 from holdfast.engines.zookeeper.target import target_at
 from holdfast.engines.zookeeper.watcher import ClaimWatcher
 from holdfast.model import GONE, Signal, Turnstile
+from tests.support.apis import go
 
 
 def test_what_was_half_written_is_completed_once_and_nobody_writes_in_between() -> None:
@@ -175,3 +181,26 @@ def test_a_watch_that_has_ended_does_not_return_with_the_deleted_queue() -> None
     sent.pop()([exceptions.NoNodeError()])
     watcher.children_callback(group)(event)
     assert (len(signals), sent) == (1, [])
+
+
+@pytest.mark.parametrize("kind", [ZooKeeperLink, AsyncZooKeeperLink])
+@pytest.mark.parametrize("many", [False, True])
+@pytest.mark.parametrize("state", ["CONNECTED", "SUSPENDED", "LOST"])
+def test_a_call_waits_for_a_connection_only_if_there_is_none_and_sends_nothing_meanwhile(
+    kind: Any, many: bool, state: str
+) -> None:
+    """So its caller gets `Unavailable`, and knows that the request had no effect."""
+
+    async def main() -> None:
+        link = kind(target_at("zookeeper://127.0.0.1:1"), "")
+        session, body = link.session, Mock(side_effect=lambda _: (yield from ()))
+        session.client, session.connect = Mock(), Mock()
+        session.ready.set()
+        if state != "CONNECTED":
+            session._on_state(session.client, getattr(states.KazooState, state))
+        request = Mock(body=body)
+        with contextlib.suppress(Unavailable):
+            await go(link.call_many([request], 0.01) if many else link.call(request, 0.01))
+        assert (body.called, session.connect.called) == (state == "CONNECTED", state != "CONNECTED")
+
+    asyncio.run(main())

@@ -11,7 +11,7 @@ import pytest
 
 from holdfast.doctor.document import judge
 from holdfast.engines.common.facts import EngineFacts, NodeFacts
-from holdfast.engines.document.stores.consul import ConsulStore
+from holdfast.engines.document.stores.consul import REPLY_S, ConsulStore
 from holdfast.engines.document.stores.http_client import HttpReply
 from holdfast.errors import OutcomeUnknown, Unavailable
 
@@ -66,6 +66,17 @@ def test_reads_and_writes_name_the_same_datacenter_and_namespace() -> None:
     assert deletion[1].endswith("?dc=east&ns=jobs")
     assert deletion[2][0]["KV"]["Namespace"] == "jobs"
     assert store.identity.endswith("/holdfast/?dc=east&ns=jobs")
+
+
+def test_only_a_query_that_blocks_may_take_longer_than_a_reply() -> None:
+    found = reply(200, [{"Value": "YQ==", "ModifyIndex": 7}], X_Consul_Index="7")
+    store = store_with(reply(404, X_Consul_Index="1"), found)
+    with mock.patch("holdfast.engines.document.stores.consul.monotonic", return_value=100.0):
+        store.wait("key", None, 160)
+    read, blocking = (call.args for call in store._http.exchange.call_args_list)
+    assert read[3] == REPLY_S, "a dead connection would go unnoticed for the whole wait"
+    assert "&index=1&wait=160.000s" in blocking[1]
+    assert blocking[3] == 170 + REPLY_S, "Consul adds up to a sixteenth"
 
 
 def test_a_query_that_does_not_block_is_repeated_after_a_pause() -> None:

@@ -175,3 +175,11 @@ def test_an_intermediate_ca_is_trusted_and_certificates_may_have_comments_and_no
     host, port = serve(lambda connection: server.wrap_socket(connection, server_side=True).close()).split(":")
     with socket.create_connection((host, int(port)), 60) as plain, tls.wrap_socket(plain, server_hostname=host) as safe:
         assert safe.getpeercert()
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("skips", [False, True])
+def test_the_doctor_learns_whether_the_server_is_verified(scheme: str, skips: bool) -> None:
+    config = write({"token": "t"}, server=f"{scheme}://127.0.0.1:1", **{"insecure-skip-tls-verify": skips})
+    access = KubernetesStore(f"kubernetes://?kubeconfig={config}").access
+    assert access == (("127.0.0.1",), True, scheme == "https", scheme == "https" and not skips)

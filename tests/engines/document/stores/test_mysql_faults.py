@@ -163,6 +163,22 @@ def test_a_forked_child_disturbs_no_connection_of_its_parent(mysql_url: str) -> 
         assert hf.lock("y").try_acquire()
 
 
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
+@pytest.mark.filterwarnings("ignore:.*multi-threaded, use of fork:DeprecationWarning")
+def test_a_connection_is_used_again_even_if_a_forked_child_has_closed_the_store(mysql_url: str) -> None:
+    from holdfast.engines.document.stores.mysql import MySqlStore
+
+    with contextlib.closing(MySqlStore(mysql_url)) as store:
+        first = store._query("SELECT CONNECTION_ID()", (), 60)
+        if not (child := os.fork()):
+            try:
+                store.close()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert store._query("SELECT CONNECTION_ID()", (), 60) == first
+
+
 def test_a_holder_that_others_look_at_all_the_time_renews(mysql_url: str) -> None:
     with holdfast.connect(mysql_url) as hf, holdfast.connect(mysql_url) as other:
         with hf.lock("x", ttl_s=3) as lease:
