@@ -87,6 +87,7 @@ servers: ## install the servers that tests start by themselves (their services s
 generate: blocking reference ## write all generated files: the next two targets, and the pictures and tables of the docs
 	@$(BIN)/python -m tools.pictures
 	@$(BIN)/python -m tools.choosing_page
+	@$(BIN)/python -m tools.claim_table
 
 blocking: $(VENV)/.ready-check ## generate the blocking API from the asyncio API
 	@$(BIN)/python -m tools.unasync

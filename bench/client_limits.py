@@ -21,10 +21,11 @@ import redis.asyncio
 
 from holdfast import aio, sync
 from holdfast._util import descriptors
+from holdfast.core.blocks import entering
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
-from holdfast.sync.threads import sure_exit
+from holdfast.sync.threads import block_exit
 
 from .common import serving
 from .overhead import ByHand, Packed
@@ -80,9 +81,12 @@ def calls(pair: Callable[[], object]) -> Run:
 class EmptyBlock:
     """Does nothing, but learns of its block's end even if a time limit skips ``__exit__``, as every lock does."""
 
-    def __enter__(self) -> None: ...
+    def __enter__(self) -> None:
+        entering(self).begin(self, self)
 
-    @sure_exit
+    def _exit(self, entry: object, error: object) -> None: ...
+
+    @block_exit
     def __exit__(self, *error: object) -> None: ...
 
 

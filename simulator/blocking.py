@@ -51,6 +51,4 @@ class BlockingRuntime(SimulatedRuntime):
         for name in WAITS:
             setattr(self, name, _blocking(getattr(self, name)))
 
-    @staticmethod
-    def is_only_thread() -> bool:
-        return False
+    blocks = True

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager
 from random import Random
 from typing import Any, Protocol, TypeVar
 
+from holdfast._runtime.strands import Strand
 from holdfast.contract import Deliver, Request
 from holdfast.model import NEVER_S, Signal, Turnstile
 
@@ -100,6 +101,8 @@ class SimulatedRuntime:
         # A thread of the application may read its signals from the link itself, as in `ThreadRuntime.wait_signal`.
         self._read_signals = getattr(link, "read_signals", None)
 
+    blocks = False
+
     def mutex(self) -> AbstractContextManager[object]:
         return _UNSHARED
 
@@ -114,6 +117,13 @@ class SimulatedRuntime:
 
     def local_values(self) -> dict[Any, Any]:
         return self._scheduler.task.local_values
+
+    def strand(self) -> Strand:
+        values = self.local_values()
+        if Strand not in values:
+            values[Strand] = Strand(values.setdefault("life", set()))  # which goes with the values when the task ends
+        strand: Strand = values[Strand]
+        return strand
 
     async def sleep(self, delay_s: float) -> None:
         wake = Wake(self._scheduler.task)

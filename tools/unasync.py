@@ -44,6 +44,7 @@ FILES = {
             "lease",
             "lock",
             "lock_set",
+            "managers",
             "once",
             "parties",
             "partitions",
@@ -59,6 +60,7 @@ code just drops the ``await``: ``await lock.acquire()`` becomes ``lock.acquire()
 """
 
 PHRASES = {
+    r"@tasks\.begins_at_call\(\w+\)\s+": "",  # every blocking method does
     "an ``async with": "a ``with",
     r"\basync (?=def|with|for)": "",
     r"\bAsync(?=[A-Z])|\basync_(?=[a-z])": "",

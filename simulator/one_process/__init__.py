@@ -5,6 +5,5 @@
 * ``actors`` execute the program on the public API, and report to the ``ledger``, which has the checks.
 * ``scheduler``, ``primitives``, ``event_loop`` and ``wire`` replace threads, time and sockets below holdfast.
 * ``interruptions`` raises exceptions, runs signal handlers and cancels tasks.
-* ``known`` tells the failures that holdfast is known to have from new ones.
 * ``shrink`` simplifies a failing plan, and ``story`` describes it.
 """

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections import Counter
 
 from .drawing import HOSTS, NOTHING_ELSE, WORDS, draw
 from .finder import Finder
@@ -30,7 +29,6 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--seeds", type=_seeds, default="1-100", help="one seed, or a range such as 1-1000")
     add("--words", nargs="+", default=[], choices=vocabulary, metavar="WORD", help="words that every program has")
-    add("--known", action="store_true", help="treat known faults as failures, and do not just count them")
     add("--keep-going", action="store_true", help="print one line for each failure, and do not stop or shrink")
     add("--whole", action="store_true", help="print each program with all its events, and do not shrink")
     return parser
@@ -40,7 +38,6 @@ def main(arguments: list[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
     started, runs, failures = time.monotonic(), 0, 0
-    known = Counter[str]()
     try:
         draw(0, needs=options.words)
     except ValueError as error:
@@ -49,9 +46,8 @@ def main(arguments: list[str] | None = None) -> int:
         for seed in options.seeds:
             plan = draw(seed, needs=options.words)
             outcome = finder.run(plan)
-            has_failed = outcome.broken is not None and (options.known or not outcome.known)
+            has_failed = outcome.broken is not None
             runs, failures = runs + 1, failures + has_failed
-            known.update(filter(None, [outcome.known]))
             if options.whole:
                 print(tell(plan, outcome, most_events=sys.maxsize))
             elif has_failed and options.keep_going:
@@ -59,8 +55,6 @@ def main(arguments: list[str] | None = None) -> int:
             elif has_failed:
                 print(explain(finder, plan, outcome, options.words))
                 break
-    for name, count in known.most_common():
-        print(f"{count} runs ended at the known fault {name}")
     print(f"{runs} runs in {time.monotonic() - started:.1f} s, {failures} failed")
     return int(failures > 0)
 

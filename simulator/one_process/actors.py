@@ -16,7 +16,7 @@ import holdfast
 
 from .event_loop import Task
 from .interruptions import INTERRUPTIONS, Interrupter
-from .ledger import SURE_S, Call, Hold, Ledger
+from .ledger import SURE_S, Hold, Ledger
 from .plan import SHORT_S, TIMEOUT_S, TTL_S, Check, LockUse, Plan, Step
 from .scheduler import LIBRARY, Scheduler
 
@@ -93,7 +93,6 @@ class Actor:
         self._scheduler, self._ledger, self._plan = stage.scheduler, stage.ledger, stage.plan
         self._interrupter = Interrupter(stage.scheduler, name, self._handle)
         self._in_handler = False
-        self._calls: list[Call] = []
 
     async def run(self, steps: tuple[Step, ...]) -> None:
         await self._steps(steps, is_outermost=True)
@@ -106,7 +105,6 @@ class Actor:
 
     async def _steps(self, steps: tuple[Step, ...], *, is_outermost: bool = False) -> None:
         for step in steps:
-            begun = len(self._calls)
             try:
                 await getattr(self, f"_{step.verb}")(step)
             except holdfast.HoldfastError as error:
@@ -120,19 +118,9 @@ class Actor:
             except Exception as error:
                 self._ledger.fail(Check.ERRORS, f"{self._name} gets {describe(error)}")
             self._ledger.check()
-            while len(self._calls) > begun:
-                self._calls.pop().is_over = True
 
-    def _let_go(self, hold: Hold, how: str, what: str) -> Call:
-        self._calls.append(self._ledger.let_go(hold, how, self._name, what))
-        return self._calls[-1]
-
-    def _ask(self, step: Step) -> Call:
-        self._calls.append(self._ledger.ask(self._name, step.how, self._plan.locks[step.target]))
-        return self._calls[-1]
-
-    async def _call(self, step: Step, function: Callable[..., Any], *args: Any, call: Call | None = None) -> Any:
-        self._interrupter.arm(step, call.came if call else [])
+    async def _call(self, step: Step, function: Callable[..., Any], *args: Any) -> Any:
+        self._interrupter.arm(step)
         try:
             return await result_of(function(*args))
         finally:
@@ -169,17 +157,17 @@ class Actor:
             try:
                 await self._steps(step.bodies[0])
             finally:
-                call = self._let_go(holds[0], "exit", f"leaves the block of v{step.lease}")
-                self._interrupter.arm(step, call.came, at_exit=True)
+                self._ledger.let_go(holds[0], self._name, f"leaves the block of v{step.lease}")
+                self._interrupter.arm(step, at_exit=True)
 
         def in_plain_function() -> None:
             with lock as lease:
                 drive(inside(lease))
 
         if step.how == "with lease":
-            lock = await self._call(step, lock.acquire, call=self._ask(step))
+            lock = await self._call(step, lock.acquire)
         else:
-            self._interrupter.arm(step, self._ask(step).came)
+            self._interrupter.arm(step)
         try:
             with self._expecting_no_loss(lambda: holds[0] if holds else None):
                 if step.how == "decorator":
@@ -206,9 +194,9 @@ class Actor:
         if step.how == "stack":
             stack = contextlib.AsyncExitStack() if self._plan.is_async else contextlib.ExitStack()
             enter = stack.enter_async_context if isinstance(stack, contextlib.AsyncExitStack) else stack.enter_context
-            lease = await self._call(step, enter, lock, call=self._ask(step))
+            lease = await self._call(step, enter, lock)
         else:
-            lease = await self._call(step, getattr(lock, step.how), call=self._ask(step))
+            lease = await self._call(step, getattr(lock, step.how))
         if lease is not None:
             self._hold(step, lease, asked_at, lock=lock, stack=stack)
 
@@ -239,10 +227,10 @@ class Actor:
             release, hold.is_being_released_by_lock = hold.lock.release, True
         else:
             return
-        call = self._let_go(hold, step.how, f"calls {step.how}() for v{step.lease}")
+        self._ledger.let_go(hold, self._name, f"calls {step.how}() for v{step.lease}")
         try:
             with self._expecting_no_loss(lambda: hold):
-                await self._call(step, release, call=call)
+                await self._call(step, release)
         finally:
             hold.is_being_released_by_lock = False
 
@@ -256,9 +244,9 @@ class Actor:
         hold = await self._find(step.lease)
         if hold is None or hold.releases or hold.use.has("sticky") or hold.use.has("reentrant"):
             return
-        call = self._let_go(hold, "detach", f"detaches v{step.lease}")
+        self._ledger.let_go(hold, self._name, f"detaches v{step.lease}")
         asked_at = self._scheduler.now
-        text = await self._call(step, hold.lease.detach, call=call)
+        text = await self._call(step, hold.lease.detach)
         # A release or close that began during the call may have come first.
         if hold.releases == 1 and hold.client not in self._ledger.closed:
             hold.text, hold.promised_until = text, min(hold.ends_at, asked_at + SURE_S)
@@ -273,10 +261,9 @@ class Actor:
             lease = await self._call(step, self._stage.clients[step.target].attach, sent.text)
         except holdfast.LeaseLost:
             if self._scheduler.now < promised_until and sent.attaches == 1 and step.target not in self._ledger.closed:
-                self._ledger.fail(Check.DETACHED, f"the first attach of {sent} raises LeaseLost", sent)
+                self._ledger.fail(Check.DETACHED, f"the first attach of {sent} raises LeaseLost")
             raise
         hold = Hold(step.lease, self._name, sent.use, step.target, "attach", lease, asked_at, ends_at=sent.ends_at)
-        hold.sent = sent
         self._ledger.enter(hold)
         self._ledger.watch(hold)
 
@@ -292,7 +279,7 @@ class Actor:
     async def _close(self, step: Step) -> None:
         for hold in self._ledger.holds:
             if (hold.who, hold.client, hold.releases) == (self._name, step.target, 0):
-                self._let_go(hold, "close", f"gives up v{hold.variable}")
+                self._ledger.let_go(hold, self._name, f"gives up v{hold.variable}")
         self._scheduler.note(self._name, f"closes hf{step.target}")
         self._ledger.closed.add(step.target)
         client = self._stage.clients[step.target]

@@ -61,17 +61,16 @@ class Interrupter:
     def __init__(self, scheduler: Scheduler, who: str, handle: Callable[[tuple[Step, ...]], object]) -> None:
         self.last: Disturbance | None = None
         """The disturbance that came last."""
-        self._came: list[str] = []
         self._scheduler, self._who, self._handle = scheduler, who, handle
         self._armed: Disturbance | None = None
         self._passed = 0
         self._is_handling = False
 
-    def arm(self, step: Step, came: list[str], *, at_exit: bool = False) -> None:
-        """Begin to count places, if ``step`` has a disturbance for the call that follows. ``came`` records it."""
+    def arm(self, step: Step, *, at_exit: bool = False) -> None:
+        """Begin to count places, if ``step`` has a disturbance for the call that follows."""
         if step.disturbance is None or step.disturbance.at_exit != at_exit:
             return
-        self._armed, self._passed, self._came = step.disturbance, 0, came
+        self._armed, self._passed = step.disturbance, 0
         if step.disturbance.kind == "cancel":
             cast(Task, asyncio.current_task()).on_await = self._on_await(cast(Task, asyncio.current_task()))
         else:
@@ -92,7 +91,6 @@ class Interrupter:
         if self._passed - 1 not in self._armed.places:
             return None
         self.last = self._armed
-        self._came.append(self._armed.kind)
         return self._armed
 
     def _watch(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from .plan import SHORT_S, TTL_S, Check, LockUse
@@ -38,32 +38,11 @@ class Hold:
     told: int = 0
     text: str = ""
     attaches: int = 0
-    sent: Hold | None = None
-    """The acquisition whose detached lease this one has attached."""
     promised_until: float = -math.inf
     """Until when the detached lease must be there for the first `attach`."""
 
-    calls: list[Call] = field(default_factory=list)
-    """The calls by which the program has let go of it."""
-
     def __str__(self) -> str:
         return f"v{self.variable} of {self.who}"
-
-
-@dataclass(eq=False)
-class Call:
-    """One call that acquires a lock or lets go of it. ``how`` is that of its step, or exit, detach or close."""
-
-    who: str
-    how: str
-    use: LockUse
-    hold: Hold | None = None
-    """The acquisition that the call lets go of."""
-    beside: tuple[Hold, ...] = ()
-    """The acquisitions on which the program still relied when the call began."""
-    came: list[str] = field(default_factory=list)
-    """The kinds of the disturbances that came during the call."""
-    is_over: bool = False
 
 
 class Ledger:
@@ -71,18 +50,12 @@ class Ledger:
 
     def __init__(self, scheduler: Scheduler, *, watches: bool) -> None:
         self.holds: list[Hold] = []
-        self.calls: list[Call] = []
-        self.suspects: tuple[Hold, ...] = ()
-        """The acquisitions that a failed check is about."""
-        self.stuck = ""
-        """The name of the lock that was not free in the end."""
         self.closed: set[int] = set()
         """The clients whose `close` has been called."""
         self.cancelled_all_at = -math.inf
         self._scheduler, self._watches = scheduler, watches
 
-    def fail(self, check: Check, why: str, *suspects: Hold) -> NoReturn:
-        self.suspects = suspects
+    def fail(self, check: Check, why: str) -> NoReturn:
         self._scheduler.end(check, why)
 
     def find(self, variable: float) -> Hold | None:
@@ -115,12 +88,10 @@ class Ledger:
             inside = [one for one in others if self._is_inside(one)]
             if sum(one.use.share for one in [new, *inside]) > 1:
                 why = f"{new} holds {new.use.name!r} beside {' and '.join(map(str, inside))}"
-                self.fail(Check.EXCLUSION, why, new, *inside)
+                self.fail(Check.EXCLUSION, why)
             sent = [one for one in others if self._scheduler.now < one.promised_until]
             if sum(one.use.share for one in [new, *inside, *sent]) > 1:
-                self.fail(
-                    Check.DETACHED, f"{new} holds {new.use.name!r}, although {sent[0]} waits to be attached", *sent
-                )
+                self.fail(Check.DETACHED, f"{new} holds {new.use.name!r}, although {sent[0]} waits to be attached")
         self.check()
 
     def watch(self, hold: Hold) -> None:
@@ -130,30 +101,17 @@ class Ledger:
             hold.told += 1
             self._scheduler.note(hold.who, f"is told that v{hold.variable} is lost")
             if hold.told > 1:
-                self.fail(Check.TOLD, f"on_lost of {hold} was called twice", hold)
+                self.fail(Check.TOLD, f"on_lost of {hold} was called twice")
 
         if self._watches and hold.lease is not None:
             hold.is_watched = True
             hold.lease.on_lost(on_lost)
 
-    def ask(self, who: str, how: str, use: LockUse) -> Call:
-        """Record that the program begins to acquire a lock."""
-        self.calls.append(call := Call(who, how, use))
-        return call
-
-    def let_go(self, hold: Hold, how: str, who: str, what: str) -> Call:
+    def let_go(self, hold: Hold, who: str, what: str) -> None:
         """Record that the program no longer relies on ``hold``. ``what`` is the event."""
         self.check()
         self._scheduler.note(who, what)
         hold.releases += 1
-        self.calls.append(call := Call(who, how, hold.use, hold, tuple(one for one in self.holds if not one.releases)))
-        hold.calls.append(call)
-        return call
-
-    def still_held(self, name: str) -> list[Hold]:
-        """Return the acquisitions of a lock whose leases have not ended."""
-        holds = [one for one in self.holds if one.use.name == name and one.lease is not None]
-        return [one for one in holds if self._state(one) in ("HELD", "UNSURE")]
 
     def may_be_lost(self, hold: Hold) -> bool:
         now = self._scheduler.now
@@ -168,17 +126,17 @@ class Ledger:
             if state == "LOST":
                 self.check_loss(hold, "is LOST")
             elif hold.client not in self.closed:
-                self.fail(Check.OWN_RELEASE, f"{hold} is {state}, but no release was meant for it", hold)
+                self.fail(Check.OWN_RELEASE, f"{hold} is {state}, but no release was meant for it")
             elif self._watches:
-                self.fail(Check.TOLD, f"{hold} was ended by close(), and is {state} instead of LOST", hold)
+                self.fail(Check.TOLD, f"{hold} was ended by close(), and is {state} instead of LOST")
 
     def check_loss(self, hold: Hold, what: str) -> None:
         if not self.may_be_lost(hold):
             check = Check.DETACHED if hold.how == "attach" else Check.KEPT
-            self.fail(check, f"{hold} {what}, although its client is open and Redis has always answered", hold)
+            self.fail(check, f"{hold} {what}, although its client is open and Redis has always answered")
 
     def check_told(self) -> None:
         """Check, long after the program's end, that each loss has been reported."""
         for hold in self.holds:
             if hold.is_watched and hold.has_ended_early and not hold.told:
-                self.fail(Check.TOLD, f"{hold} ended while it was in use, and on_lost was never called", hold)
+                self.fail(Check.TOLD, f"{hold} ended while it was in use, and on_lost was never called")

@@ -151,5 +151,3 @@ class Outcome:
     events: tuple[Event, ...]
     switches: tuple[Switch, ...]
     lines: int
-    known: str = ""
-    """The name of the known fault that explains the failure, if one does."""

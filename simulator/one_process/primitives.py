@@ -1,6 +1,6 @@
 """Replaces the clocks, mutexes, threads and chance of the standard library by those of the scheduler.
 
-The replacements sit below holdfast, so they need none of its inner names.
+The replacements sit below holdfast, so they need only one of its inner names: the local that tells a thread's end.
 """
 
 from __future__ import annotations
@@ -177,6 +177,7 @@ def activate(scheduler: Scheduler, seed: int) -> None:
     def start_bare(function: Callable[..., object], args: tuple[Any, ...]) -> None:
         threading.Thread(target=function, args=args, name="bare-thread", daemon=True).start()
 
+    sys.modules["holdfast._runtime.strands"]._local = Local()  # type: ignore[attr-defined]
     chance = random.Random(seed)
     for owner, name, virtual in (
         (threading.Thread, "__init__", init),

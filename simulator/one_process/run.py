@@ -9,14 +9,13 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any, NoReturn
 
 import holdfast
 from holdfast import aio
 
 from ..backends.real_redis import Database
-from . import interruptions, known, primitives
+from . import interruptions, primitives
 from .actors import Actor, Stage, describe, drive, new_lock, result_of
 from .event_loop import EventLoop
 from .ledger import Ledger
@@ -32,7 +31,7 @@ def run(plan: Plan, database: Database, url: str, finish: Callable[[Outcome], No
     """Execute the program, check what it leaves behind, and call ``finish``."""
     if plan.prepare is not None:
         plan.prepare()
-    scheduler = Scheduler(plan, lambda outcome: finish(replace(outcome, known=known.name_of(outcome, plan, ledger))))
+    scheduler = Scheduler(plan, finish)
     ledger = Ledger(scheduler, watches="on-lost" in plan.words)
     network = Socket.network = Network(scheduler, database, plan.latencies_s)
     socket.socket = Socket  # type: ignore[misc, assignment]
@@ -123,8 +122,7 @@ async def _check_rest(stage: Stage, network: Network, outsider: Any) -> None:
         except holdfast.HoldfastError as error:
             who = "another client" if client is outsider else f"hf{use.client}"
             why = f"nobody holds {use.name!r} any more, but {who} gets {type(error).__name__}"
-            ledger.stuck = use.name
-            ledger.fail(Check.ENDS, why, *ledger.still_held(use.name))
+            ledger.fail(Check.ENDS, why)
     await stage.sleep(TTL_S)
     before = network.requests
     await stage.sleep(TTL_S)

@@ -1,4 +1,4 @@
-"""Simplifies a failing plan for as long as it breaks the same promise, by the same known fault or by none."""
+"""Simplifies a failing plan for as long as it breaks the same promise."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def shrink(finder: Finder, plan: Plan, outcome: Outcome) -> tuple[Plan, Outcome]
             while runs < MOST_RUNS and position < len(simpler := list(candidates(plan))):
                 runs += 1
                 tried = finder.run(simpler[position])
-                if (tried.broken, tried.known) == (outcome.broken, outcome.known):
+                if tried.broken is outcome.broken:
                     plan, outcome, has_shrunk = replace(simpler[position], switches=tried.switches), tried, True
                 else:
                     position += 1

@@ -13,15 +13,14 @@ LAST_EVENTS = 30
 
 def explain(finder: Finder, plan: Plan, outcome: Outcome, needs: Sequence[str] = ()) -> str:
     """Shrink a failure, and return its story with the command that replays it."""
-    options = [f"--seeds {plan.seed}", *(["--words", *needs] if needs else []), *["--known"] * bool(outcome.known)]
+    options = [f"--seeds {plan.seed}", *(["--words", *needs] if needs else [])]
     return f"{tell(*shrink(finder, plan, outcome))}\n\nreplay: python -m simulator.one_process {' '.join(options)}"
 
 
 def verdict(plan: Plan, outcome: Outcome) -> str:
     if outcome.broken is None:
         return f"seed {plan.seed}: all checks hold"
-    known = f" (the known fault {outcome.known})" * bool(outcome.known)
-    return f'seed {plan.seed} breaks "{outcome.broken}": {outcome.why}{known}'
+    return f'seed {plan.seed} breaks "{outcome.broken}": {outcome.why}'
 
 
 def tell(plan: Plan, outcome: Outcome, *, most_events: int = LAST_EVENTS) -> str:

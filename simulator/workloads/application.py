@@ -37,6 +37,7 @@ class SimulatedClient(aio.Client):
 
     def __init__(self, host: Host) -> None:
         self._engine, self._session = host.session.engine, host.session
+        self._held_leases = host.session.held_leases
 
     @property
     def session(self) -> Session:

@@ -49,10 +49,11 @@ class _Ownership:
         claim_state, id = lease._claim_state, host.new_id()
         host.note("ask", key=claim_state.turnstile.address, id=id)
         self._host, self._held = host, host.own(id, claim_state.turnstile.address, claim_state, lease)
-        claim_state.end_mailboxes.append(self)
+        claim_state.watchers.append(self)
 
     def post(self, signal: Signal) -> None:
-        self.end()
+        if self._held.claim_state.ended:
+            self.end()
 
     def end(self) -> None:
         self._host.write_lost(self._held)

@@ -55,7 +55,7 @@ class Detaching(Workload):
         """Detach a lease, and deliver its message once or twice, each time to any host."""
         host.write_lost(held)
         try:
-            text = await detaching.detach(host.session, held.claim_state)
+            text = await detaching.detach(host.session, held.lease)
         except HoldfastError:
             await release_lease(host, held)
             return

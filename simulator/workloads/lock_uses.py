@@ -110,7 +110,8 @@ class Use:
         host = self._host
 
         async def work(use: Use, name: str) -> str:
-            lease = host.session.held_leases.top(use._lock()._spec.key)
+            key = use._lock()._spec.key
+            lease = host.session.held_leases.by_key[key][host.runtime.strand()][-1].lease
             expect(host, lease, "a decorated function holds the lock that its argument names")
             with use.attempt.holding(lease) as held:
                 await use._work(held)
@@ -131,8 +132,10 @@ class Use:
                     await _expect_misuse(host, lock.__aenter__, "a holder that would wait for itself is refused")
                 elif lease.is_held:
                     async with lock as inner:
-                        expect(host, inner is lease is await lock.acquire(), "a reentrant lock returns its lease")
+                        claims = {one._claim_state for one in (inner, lease, await lock.acquire())}
+                        expect(host, len(claims) == 1, "a reentrant lock shares its claim")
                         await lock.release()
+                        await inner.release()
                     expect(host, lease.is_held, "only the outermost release frees a reentrant lock")
                 await self._work(held)
 

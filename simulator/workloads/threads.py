@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import inspect
 from collections.abc import Callable, Generator
-from types import FunctionType
 from typing import Any
 
 import holdfast
@@ -13,7 +12,6 @@ from holdfast._runtime.threads import drive
 from holdfast.core.session import Session
 from holdfast.errors import AcquireTimeout, Misuse
 from holdfast.model import NEVER_S
-from holdfast.sync.threads import sure_exit
 
 from ..blocking import BlockingRuntime, as_thread
 from ..host import Held, Host, Interrupted
@@ -27,6 +25,7 @@ class BlockingClient(holdfast.Client):
 
     def __init__(self, host: Host) -> None:
         self._engine, self._session = host.session.engine, host.session
+        self._held_leases = host.session.held_leases
 
     @property
     def session(self) -> Session:
@@ -57,25 +56,25 @@ def _request(work: Work) -> None:
 
 
 def _job(work: Work) -> None:
-    """Do some work in a job of RQ, whose method holdfast knows by its module and name."""
-
-    def perform(self: Work) -> None:
-        self()
-
-    FunctionType(perform.__code__, {"__name__": "rq.job"})(lambda: work())  # noqa: PLW0108
+    """Do some work in a job of a host that marks it."""
+    with holdfast.work():
+        work()
 
 
 class _InterruptedAtExit(holdfast.Lock):
-    """A lock whose block is hit by Ctrl-C before the first line of ``__exit__``."""
+    """A lock whose block is hit by Ctrl-C as it begins to end."""
 
     was_interrupted = False
 
-    @sure_exit
-    def __exit__(self, *error: Any) -> None:  # noqa: PYI036
+    def _exit(self, *args: Any) -> None:
         if not self.was_interrupted:
             self.was_interrupted = True
             raise Interrupted
-        super().__exit__(*error)
+        super()._exit(*args)
+
+
+def _shares(lease: holdfast.Lease | None, held: Held) -> bool:
+    return lease is not None and lease._claim_state is held.claim_state
 
 
 class _Use:
@@ -90,11 +89,11 @@ class _Use:
     def _gets_in(self, held: Held) -> bool:
         """Ask for the lock again, and return whether that gave the same lease."""
         again = self._lock.try_acquire()
-        if again is held.lease:
+        if is_shared := _shares(again, held):
             self._lock.release()
         elif again is not None:
             again.release()
-        return again is held.lease
+        return is_shared
 
     def _work(self, held: Held) -> None:
         """Work as the holder, and ask for the lock again."""
@@ -151,7 +150,7 @@ class _Use:
 
         def other_rows() -> Generator[None]:
             again = self._lock.try_acquire()  # a function that asked for it would count as the consumer's
-            expect(self._host, again is not held.lease, "another generator does not get the holder's lease")
+            expect(self._host, not _shares(again, held), "another generator does not get the holder's lease")
             if again is not None:
                 self._lock.release()
             yield
@@ -188,7 +187,7 @@ class _Use:
                     is_told = "acquired it earlier" in "".join(getattr(timeout, "__notes__", ()))
                     expect(host, is_told == helds[0].lease.is_held, "a timeout says that its own thread has the lock")
                 else:
-                    expect(host, again is not helds[0].lease, "the thread's next job does not get the holder's lease")
+                    expect(host, not _shares(again, helds[0]), "the thread's next job does not get the holder's lease")
                     again.release()
 
             run(first)
@@ -216,10 +215,10 @@ class _Use:
         try:
             with self.attempt.holding(lease) as held:
                 depth = host.random.choice((2, 20)) if self._is_reentrant else 0
-                leases = {self._lock.acquire() for _ in range(depth)}
+                is_shared = all([_shares(self._lock.acquire(), held) for _ in range(depth)])  # noqa: C419
                 for _ in range(depth):
                     self._lock.release()
-                expect(host, leases <= {lease} and lease.is_held, "only the outermost release frees a reentrant lock")
+                expect(host, is_shared and lease.is_held, "only the outermost release frees a reentrant lock")
                 self._work(held)
         finally:
             self._lock.release()

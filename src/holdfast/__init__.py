@@ -37,6 +37,7 @@ _NAMES = {
     "core.partitions.callbacks": "PartitionEvent",
     "core.partitions.membership": "Participant",
     "core.partitions.worker": "Preference Worker",
+    "core.work": "work",
     "errors": """
         AcquireTimeout HoldfastError LeaseLost Misuse NoResult OutcomeUnknown RateLimited StaleToken Unavailable
         Unsupported
@@ -90,6 +91,7 @@ if TYPE_CHECKING:
     from .core.partitions.membership import Participant as Participant
     from .core.partitions.worker import Preference as Preference
     from .core.partitions.worker import Worker as Worker
+    from .core.work import work as work
     from .errors import AcquireTimeout as AcquireTimeout
     from .errors import HoldfastError as HoldfastError
     from .errors import LeaseLost as LeaseLost

@@ -102,8 +102,12 @@ def test_another_task_may_release_the_lease_but_not_through_the_lock() -> None:
     async def scenario(hf: AsyncFakeClient) -> None:
         lock = hf.lock("x")
         lease = await lock.acquire()
+
+        async def release() -> None:
+            await lock.release()
+
         with pytest.raises(Misuse, match=r"release\(\) on its lease"):
-            await asyncio.create_task(lock.release())
+            await asyncio.create_task(release())
         await asyncio.create_task(lease.release())
         assert not hf.engine.queues
 

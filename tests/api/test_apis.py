@@ -175,8 +175,8 @@ def test_a_lock_that_waits_for_itself_is_refused_unless_it_is_reentrant(api: Api
         again = hf.lock("y", reentrant=True)
         async with held(again) as outer:
             async with held(again) as inner:
-                assert inner is outer
-                assert await go(again.try_acquire()) is outer
+                assert inner.token == outer.token
+                assert (await go(again.try_acquire())).token == outer.token
                 await go(again.release())
             assert outer.is_held
             assert await go(hf.other().lock("y").try_acquire()) is None

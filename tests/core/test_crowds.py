@@ -356,7 +356,7 @@ def due_claims(due: DueRenewals, count: int, deadline: float, *, admitted: bool)
         for _ in range(count)
     ]
     for claim_state in claim_states:
-        claim_state.deadline, claim_state.admitted = deadline, admitted
+        claim_state.deadline, claim_state.admitted_at = deadline, 0.0 if admitted else float("inf")
         due.add(claim_state)
     return claim_states
 

@@ -70,10 +70,14 @@ def in_a_thread(call: Callable[[], Any]) -> None:
 
 async def apart(api: Api, call: Callable[[], Any]) -> None:
     """Run it in a thread or task of its own that has ended by then, and drop what it gives."""
+
+    async def in_a_task() -> None:
+        await call()
+
     if api.name == "sync":
         in_a_thread(call)
     else:
-        await asyncio.gather(call())
+        await asyncio.create_task(in_a_task())
     gc.collect()
 
 
@@ -142,7 +146,7 @@ def test_people_are_told_who_keeps_others_waiting_though_its_thread_or_task_has_
 
 
 @pytest.mark.parametrize("sticky", [False, True])
-def test_a_lease_that_an_ended_thread_or_task_has_passed_on_is_reported_only_when_nobody_has_it(
+def test_a_lease_that_an_ended_thread_or_task_has_passed_on_to_a_block_is_not_reported(
     api: Api, caplog: pytest.LogCaptureFixture, sticky: bool
 ) -> None:
     async def scenario(hf: Any) -> None:
@@ -151,13 +155,10 @@ def test_a_lease_that_an_ended_thread_or_task_has_passed_on_is_reported_only_whe
             in_a_thread(lambda: leases.append(lock.acquire()))
         else:
             leases += await asyncio.gather(lock.acquire())
-        for warnings in (0, 1):
-            await go(hf.clock.advance(1))
-            gc.collect()
+        async with held(leases[0]):
             assert await go(hf.other().lock("x").try_acquire()) is None
             await go(hf.clock.advance(60))
-            assert caplog.text.count("others wait for lock:x") == warnings
-            leases.clear()
+        assert "others wait" not in caplog.text
 
     api.run(scenario)
 
@@ -320,7 +321,7 @@ def test_a_reentrant_lock_that_is_taken_again_and_again_grows_no_list(api: Api) 
         for _ in range(40):
             await go(lock.acquire())
             await go(lock.release())
-        assert len(lease._claim_state.end_mailboxes) == 1
+        assert len(lease._claim_state.watchers) == 1
         await go(lock.release())
         assert not hf.engine.queues
 

@@ -20,12 +20,13 @@ import pytest
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, sync, testing
-from holdfast.core import origins, own_waits, statements
-from holdfast.core.lease_holder import LeaseHolder
+from holdfast.core import held_leases, own_waits
+from holdfast.core import work as works
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
 from holdfast.sync import last_release
 from tests.support.apis import Api, go, held
+from tests.support.client_control import is_any_held
 
 KINDS: dict[str, Callable[..., Any]] = {
     "lock": lambda hf, **options: hf.lock("x", **options),
@@ -39,7 +40,6 @@ KINDS: dict[str, Callable[..., Any]] = {
 def hf() -> Iterator[sync.Client]:
     with sync.Client(MemoryEngine()) as client:
         yield client
-    assert not statements.opening
 
 
 @pytest.fixture
@@ -67,6 +67,11 @@ def by_calls(lock: Any) -> Generator[Any]:
 
 
 WAYS = [in_block, in_lease, by_calls]
+
+
+def share(*leases: Any) -> bool:
+    """Return whether these are acquisitions of one claim."""
+    return len({lease.token for lease in leases}) == 1
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
@@ -106,14 +111,14 @@ def test_the_same_work_enters_again(hf: sync.Client, pool: ThreadPoolExecutor, w
             lease = stack.enter_context(contextmanager(way)(lock))
             for number in range(100):
                 hf.lock(f"other{number}").acquire().release()
-            assert again() is asyncio.run(on_a_loop()) is lease
+            assert share(again(), asyncio.run(on_a_loop()), lease)
             assert lease.is_held
         assert not lease.is_held
 
     work()
     pool.submit(work).result()
     with lock as outer:
-        assert contextvars.Context().run(again) is outer
+        assert share(contextvars.Context().run(again), outer)
 
 
 def wsgi_host(work: Callable[[], None]) -> None:
@@ -179,7 +184,7 @@ def test_a_response_that_is_streamed_after_the_wsgi_call_enters_only_its_own_req
     request = {"wsgi.version": (1, 0)}
     lease = (lambda environ, _: lock.acquire())(request, None)
     with lock as inner:
-        assert inner is lease
+        assert share(inner, lease)
     request.clear()
     assert lock.try_acquire() is None
 
@@ -206,7 +211,7 @@ def test_the_consumer_of_a_generator_and_the_generators_of_a_block_enter_again(h
     def consumer() -> Generator[Any]:
         for lease in in_block(lock):
             with lock as inner, contextmanager(in_block)(lock) as wrapped:
-                assert inner is wrapped is lease
+                assert share(inner, wrapped, lease)
             yield all(decorated() for _ in range(2))
 
     def delegating(lock: Any) -> Generator[Any]:
@@ -221,10 +226,10 @@ def test_the_consumer_of_a_generator_and_the_generators_of_a_block_enter_again(h
     assert list(acquiring())
     for lease in in_block(lock):
         with ExitStack() as stack:
-            assert stack.enter_context(lock) is stack.enter_context(contextmanager(in_block)(lock)) is lease
+            assert share(stack.enter_context(lock), stack.enter_context(contextmanager(in_block)(lock)), lease)
     for way in (in_block, delegating):
         with ExitStack() as stack:
-            assert [stack.enter_context(contextmanager(way)(lock))] == list(in_block(lock))
+            assert share(stack.enter_context(contextmanager(way)(lock)), *in_block(lock))
 
 
 def test_generators_that_only_acquire_for_their_caller_enter_again(hf: sync.Client) -> None:
@@ -235,8 +240,8 @@ def test_generators_that_only_acquire_for_their_caller_enter_again(hf: sync.Clie
             yield lock.acquire()
 
     for lease in in_block(locks[0]):
-        assert tuple(lock.acquire() for lock in locks) == (lease,)
-    assert list(acquire_all()) == list(in_block(locks[0])) == [lease]
+        assert share(*tuple(lock.acquire() for lock in locks), lease)
+    assert share(*acquire_all(), *in_block(locks[0]), lease)
 
 
 @pytest.fixture
@@ -246,7 +251,7 @@ def fixtures_lease(hf: sync.Client) -> Iterator[sync.Lease]:
 
 
 def test_a_fixture_of_pytest_is_like_a_block_around_its_test(hf: sync.Client, fixtures_lease: sync.Lease) -> None:
-    assert list(in_block(hf.lock("x", reentrant=True, timeout_s=0))) == [fixtures_lease]
+    assert share(*in_block(hf.lock("x", reentrant=True, timeout_s=0)), fixtures_lease)
 
 
 @pytest.mark.parametrize("kind", ["lock", "sticky"])
@@ -275,7 +280,7 @@ def test_the_steps_of_a_django_request_are_one_work(hf: sync.Client) -> None:
         other = asyncio.get_running_loop().create_task
         before = contextvars.copy_context()
         lease = await attempt()
-        assert await attempt() is lease is not None
+        assert share(await attempt(), lease)
         assert await other(attempt(), context=before) is None
 
     asyncio.run(main())
@@ -291,7 +296,7 @@ def test_a_generator_keeps_its_lock_in_whichever_thread_resumes_it(
         with lock if way is in_block else lock.acquire() as lease:
             yield
             with lock as inner:
-                assert inner is lease
+                assert share(inner, lease)
             assert lease.is_held
             with pytest.raises(Misuse, match="wait for itself"):
                 hf.lock("x").acquire(timeout_s=5)
@@ -300,7 +305,7 @@ def test_a_generator_keeps_its_lock_in_whichever_thread_resumes_it(
     next(running)
     pool.submit(list, running).result()
     assert not hf.session.claim_states
-    assert not hf.session.held_leases.any_held()
+    assert not is_any_held(hf)
 
 
 def test_generators_that_share_a_semaphore_and_a_thread_each_release_their_own_permit(hf: sync.Client) -> None:
@@ -338,12 +343,12 @@ def test_a_block_and_its_generator_that_end_at_once_in_two_threads_release_the_l
     def overtaken(*args: Any) -> Any:
         monkeypatch.undo()
         pool.submit(running.close).result()
-        return LeaseHolder.take_out(*args)
+        return sync.Lease._let_go(*args)
 
     with lock as lease:
         running = in_block(lock)
         next(running)
-        monkeypatch.setattr(LeaseHolder, "take_out", overtaken)
+        monkeypatch.setattr(sync.Lease, "_let_go", overtaken)
     assert lease.state == "RELEASED"
 
 
@@ -355,14 +360,14 @@ def test_an_acquire_in_a_resumed_generator_outlasts_the_generators_block(
     def steps() -> Generator[Any]:
         with lock as lease:
             yield lease
-            lock.acquire()
-        yield lease.state
+            again = lock.acquire()
+        yield again.state
         lock.release()
 
     running = steps()
     lease = next(running)
     assert pool.submit(list, running).result() == ["HELD"]
-    assert lease.state == "RELEASED"
+    assert (lease.state, hf.session.claim_states) == ("RELEASED", {})
 
 
 def test_a_discarded_generator_releases_its_lock(hf: sync.Client, pool: ThreadPoolExecutor) -> None:
@@ -397,7 +402,7 @@ def test_a_lease_that_another_thread_has_entered_is_that_threads(hf: sync.Client
     lease = pool.submit(lock.acquire).result()
     with lease:
         with lock as inner:
-            assert inner is lease
+            assert share(inner, lease)
         assert lease.is_held
     lease = lock.acquire()
     pool.submit(lease.__enter__).result()
@@ -471,16 +476,18 @@ def test_a_wait_for_another_process_is_not_logged(api: Api, caplog: pytest.LogCa
     api.run(scenario)
 
 
-def test_locks_taken_hand_over_hand_leave_no_growing_list_in_the_context() -> None:
+def test_locks_taken_hand_over_hand_leave_no_growing_list_in_the_context(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(held_leases, "REMEMBERED", 1)
+
     def walk() -> int:
         with testing.client() as hf:
             lease = hf.lock("0").acquire()
             for number in range(1, 200):
                 lease, before = hf.lock(str(number)).acquire(), lease
                 before.release()
-            mark, length = origins._last_mark.get(), 0
+            mark, length = works._last.get(), 0
             while mark is not None:
-                mark, length = mark.before, length + 1
+                mark, length = mark[1], length + 1
             return length
 
     gc.collect()

@@ -383,6 +383,6 @@ def test_what_interrupts_keep_from_being_given_back_the_renewer_gives_back(runti
     runtime.answers["leave"] = [unavailable, interrupts, interrupts]
     with pytest.raises(Interrupt):
         drive(runtime.session.release(claim_state))
-    assert runtime.session.renewer.unreleased[claim_state.claim.id].due <= runtime.time
+    assert runtime.session.renewer.unreleased[claim_state.claim.id].leave_at <= runtime.time
     drive(runtime.session.renewer._round())
     assert not runtime.session.renewer.unreleased

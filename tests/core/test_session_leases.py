@@ -233,7 +233,7 @@ def test_waiting_for_a_loss_leaves_nothing_behind(runtime: Runtime) -> None:
     claim_state, _ = held(runtime)
     for _ in range(100):
         assert drive(lease.wait_lost(runtime.session, claim_state, 0.01)) is False
-    assert claim_state.end_mailboxes == []
+    assert claim_state.watchers == []
     runtime.at(1.0, lambda: runtime.session.renewer.lose(claim_state, "scripted"))
     assert drive(lease.wait_lost(runtime.session, claim_state, None)) is True
 
@@ -344,7 +344,7 @@ def test_a_detached_lease_that_ended_cannot_be_attached(runtime: Runtime) -> Non
 def test_what_is_lost_cannot_be_detached(runtime: Runtime) -> None:
     claim_state, handle = held(runtime)
     runtime.ask(runtime.engine.leave(LOCK, claim_state.claim.id, True))
-    with pytest.raises(LeaseLost, match="no longer knew it"):
+    with pytest.raises(LeaseLost, match="no longer has a record"):
         handle.detach()
     assert handle.state == "LOST"
     with pytest.raises(LeaseLost):

@@ -94,7 +94,7 @@ def wait(runtime: Runtime, timeout_s: float | None = None) -> Any:
 
 def test_on_a_session_a_lost_claim_is_given_back_however_long_the_engine_was_away(runtime: Faulty) -> None:
     """The session may have outlived that, and would keep the claim for as long as its client lives."""
-    runtime.session.renewer._by_session = True
+    runtime.session._claims_expire = False
     claim_state = lease.new_claim_state(runtime.session, LockSpec(LOCK))
     assert drive(lease.try_acquire(runtime.session, claim_state))
     runtime.down = True

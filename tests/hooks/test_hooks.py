@@ -179,7 +179,7 @@ async def moves_to_another_client(hf: Any) -> None:
 
 async def is_thrown_away(hf: Any) -> None:
     lease = await go(hf.semaphore("x", 2).acquire())
-    hf.session.held_leases.pop("1 semaphore:x")
+    hf.session.held_leases.settle("1 semaphore:x", "x")  # as a release does that is interrupted then
     with pytest.warns(ResourceWarning, match="never released"):  # noqa: PT031
         del lease
         gc.collect()

@@ -15,7 +15,7 @@ from django.urls import path
 import holdfast
 from holdfast.integrations.django import lock_until_commit
 from holdfast.lab.servers import eventually
-from tests.core.test_statements import TimeLimit, slow_operand
+from tests.core.test_time_limits import TimeLimit, slow_operand
 from tests.support.django_live import clients
 
 pytestmark = pytest.mark.live

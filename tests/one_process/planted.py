@@ -9,6 +9,7 @@ from typing import Any
 import holdfast
 from holdfast import aio
 from holdfast._transport import connection_pool
+from holdfast.core.blocks import Block
 from simulator.one_process.scheduler import LIBRARY
 
 
@@ -49,14 +50,14 @@ def two_threads_take_one_connection() -> None:
 
 
 def interrupted_exit_is_not_made_up() -> None:
-    _replace(holdfast.Lock, "_finish", lambda *_: None)
+    _replace(Block, "_finish", lambda *_: None)
 
 
 def cancelled_block_keeps_lock() -> None:
-    leave = aio.Lock.__aexit__
+    leave = aio.Lock._exit
 
-    async def leave_unless_cancelled(lock: aio.Lock, kind: Any, *error: Any) -> None:
-        if kind is not asyncio.CancelledError:
-            await leave(lock, kind, *error)
+    async def leave_unless_cancelled(lock: aio.Lock, entry: Any, error: Any) -> None:
+        if not isinstance(error, asyncio.CancelledError):
+            await leave(lock, entry, error)
 
-    _replace(aio.Lock, "__aexit__", leave_unless_cancelled)
+    _replace(aio.Lock, "_exit", leave_unless_cancelled)

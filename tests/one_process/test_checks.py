@@ -1,4 +1,4 @@
-"""Each of the four main checks fails for a planted bug, which is not taken for a known fault."""
+"""Each of the four main checks fails for a planted bug."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_a_planted_bug_breaks_its_check(finder: Finder, bug: Callable[[], None],
     for seed in range(1, 41):
         plan = draw(seed, needs=[*words.split(), NOTHING_ELSE])
         outcome = finder.run(replace(plan, prepare=bug))
-        if outcome.broken is check and not outcome.known:
+        if outcome.broken is check:
             assert finder.run(plan).broken is not check, "the program fails without the bug, too"
             return
     pytest.fail("no seed shows the bug")

@@ -15,7 +15,6 @@ from simulator.one_process import __main__ as command
 from simulator.one_process import shrink
 from simulator.one_process.drawing import NOTHING_ELSE, draw
 from simulator.one_process.finder import Finder
-from simulator.one_process.plan import Check, Outcome
 from simulator.one_process.story import explain, tell
 from tests.one_process import planted
 
@@ -44,12 +43,6 @@ def test_the_printed_command_repeats_the_shrunk_failure(
 
     assert command.main(replay_options(story)) == 1
     assert capsys.readouterr().out.startswith(story)
-
-
-def test_the_command_for_a_known_fault_does_not_pass_over_it(finder: Finder, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shrink, "MOST_RUNS", 0)
-    story = explain(finder, draw(7), Outcome(Check.EXCLUSION, "", (), (), 0, known="some_fault"))
-    assert replay_options(story) == ["--seeds", "7", "--known"]
 
 
 def test_a_seed_has_the_same_events_in_another_process(finder: Finder) -> None:

@@ -157,10 +157,8 @@ REMAINING = {
     "engines/sqlite/database.py": "_is_owned",
     "engines/sqlite/forking.py": "_is_owned",
     "engines/zookeeper/connection.py": "_is_owned",
-    # These look at the stack to find a lease's holder.
-    "core/statements.py": "_getframe _pytest",
-    "sync/last_release.py": "_current_frames",
-    "_runtime/threads.py": "_current_frames",
+    # The documented way to the stacks of other threads.
+    "core/call_stack.py": "_current_frames",
 }
 """What remains besides `USES`, whose libraries have no public way to do what is needed."""
 

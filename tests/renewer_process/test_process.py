@@ -279,7 +279,7 @@ def test_no_lease_is_called_over_before_it_was_seen_what_the_helper_renewed() ->
     handle = Lease(runtime.session, claim_state)
     assert drive(lease.try_acquire(runtime.session, claim_state))
     runtime.pass_time(3 * TTL_S)
-    assert handle.state == "LOST"
+    assert claim_state.deadline < runtime.time
     until = runtime.time + 5.0
     claim_state.helper_deadline = lambda: until
     assert handle.state == "HELD"

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 import time
-import weakref
 from collections.abc import Callable
 
 import pytest
@@ -213,18 +212,15 @@ def test_a_signal_that_another_thread_posts_wakes_a_task() -> None:
     asyncio.run(main())
 
 
-def test_the_values_of_a_task_end_with_it_and_never_reach_a_later_task() -> None:
-    async def mark(runtime: AsyncioRuntime) -> weakref.ref[object]:
-        values = runtime.local_values()
-        assert not values
-        values["mine"] = True
-        assert runtime.local_values() is values
-        return weakref.ref(values)
+def test_the_strand_of_a_task_ends_with_it_and_is_never_that_of_a_later_task() -> None:
+    async def own(runtime: AsyncioRuntime) -> object:
+        assert runtime.strand() is runtime.strand()
+        assert not runtime.strand().has_ended()
+        return runtime.strand()
 
     async def main() -> None:
         runtime = tasks()
-        known = [await asyncio.create_task(mark(runtime)) for _ in range(20)]  # Python reuses the tasks' addresses
-        await asyncio.sleep(0)
-        assert not any(one() is not None for one in known)
+        known = {await asyncio.create_task(own(runtime)) for _ in range(20)}  # Python reuses the tasks' addresses
+        assert [one.has_ended() for one in known] == [True] * 20
 
     asyncio.run(main())

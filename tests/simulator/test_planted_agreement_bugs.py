@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from holdfast.core import claim_state as claims
 from holdfast.core import engine_client, session
 from holdfast.core.groups import rejoining
 from holdfast.core.locks import detaching
-from holdfast.core.renewal import registry
 from holdfast.lab.servers.server import NotInstalled
-from holdfast.model import NEVER_S
+from holdfast.model import CHECK, NEVER_S
 from simulator.backends import real_redis
 from simulator.protocols import KINDS, plan_of
 from simulator.simulation import run
@@ -28,7 +28,7 @@ def in_scripts(patch: Patch, right: bytes, wrong: bytes) -> None:
 
 def any_reply_renews(patch: Patch) -> None:
     """A holder that is told that it waits takes that for a renewal."""
-    patch.setattr(registry, "confirms", lambda status, token: True)
+    patch.setattr(claims, "confirms", lambda status, token: True)
 
 
 def counts_from_the_first_try(patch: Patch) -> None:
@@ -51,7 +51,8 @@ def nobody_admits_the_rest(patch: Patch) -> None:
 
 def nobody_asks_again(patch: Patch) -> None:
     """A waiter keeps to the time that it was told, although the claims ahead of it have changed."""
-    patch.setattr(registry.ClaimRegistry, "check_now", lambda self, claim_state: None)
+    deliver = session.Session.deliver
+    patch.setattr(session.Session, "deliver", lambda self, signal: signal.kind == CHECK or deliver(self, signal))
 
 
 def members_stay_out(patch: Patch) -> None:

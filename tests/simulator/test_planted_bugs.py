@@ -100,16 +100,8 @@ def counts_from_the_signal(patch: pytest.MonkeyPatch) -> None:
 
 def never_looks_again(patch: pytest.MonkeyPatch) -> None:
     """Who waits for a signal waits for nothing else, though signals were missed while its connection was broken."""
-    hear = renewer.Renewer.handle_reply
-
-    def heard(self: renewer.Renewer, claim_state: ClaimState, status: ClaimStatus, sent: float) -> None:
-        if claim_state.admitted or status.state is not State.ADMITTED:
-            hear(self, claim_state, status, sent)
-        else:
-            claim_state.acknowledge(sent, status)
-
     patch.setattr(session.Session, "resync", lambda self: None)
-    patch.setattr(renewer.Renewer, "handle_reply", heard)
+    patch.setattr(renewer.Renewer, "_offer", lambda self, claim_state: None)
 
 
 def any_signal_admits(patch: pytest.MonkeyPatch) -> None:
@@ -129,7 +121,7 @@ def never_renews(patch: pytest.MonkeyPatch) -> None:
             claim_state.due = claim_state.check_at = NEVER_S
         return True
 
-    patch.setattr(renewer.Renewer, "_renew", put_off)
+    patch.setattr(renewer.Renewer, "_renew_all", put_off)
 
 
 def goes_while_it_is_used(patch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,8 @@ from functools import partial
 import pytest
 
 from holdfast._transport.redis.script import Script
+from holdfast.core import claim_state
 from holdfast.core.claim_state import ClaimState
-from holdfast.core.renewal import registry
 from holdfast.engines.quorum import cell_reads, cells, protocol, scripts
 from holdfast.engines.quorum.cell_copies import CellCopy, Copies
 from holdfast.engines.quorum.rounds import Operation
@@ -29,14 +29,15 @@ SEEDS = 3000
 
 def any_answer_has_the_token(patch: pytest.MonkeyPatch) -> None:
     """An answer from before the admission, heard late with those for other claims, replaces the holder's token."""
-    acknowledge = ClaimState.acknowledge
+    replied = ClaimState.replied
 
-    def acknowledged(self: ClaimState, sent: float, status: ClaimStatus, renew_share: float = 1 / 3) -> None:
-        acknowledge(self, sent, status, renew_share)
+    def taken_in(self: ClaimState, sent: float, status: ClaimStatus, *rest: float, is_own: bool) -> object:
+        effects = replied(self, sent, status, *rest, is_own=is_own)
         self.token = status.token
+        return effects
 
-    patch.setattr(ClaimState, "acknowledge", acknowledged)
-    patch.setattr(registry, "confirms", lambda status, token: True)
+    patch.setattr(ClaimState, "replied", taken_in)
+    patch.setattr(claim_state, "confirms", lambda status, token: True)
 
 
 def token_is_told_to_no_node(patch: pytest.MonkeyPatch) -> None:

@@ -17,21 +17,21 @@ from holdfast.core import (
     hand_over,
     held_leases,
     latch,
-    lease_holder,
     once,
     worker_ids,
 )
+from holdfast.core.blocks import Block
+from holdfast.core.call_stack import Origin
+from holdfast.core.claim_state import ClaimState
 from holdfast.core.groups.nodes import GroupNodes
 from holdfast.core.groups.roster import Roster
-from holdfast.core.locks import both, extending, several
+from holdfast.core.locks import both, several
 from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
-from holdfast.core.origins import Origin
 from holdfast.core.partitions import assignment, loads, preferences
 from holdfast.core.partitions.membership import Membership
 from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.core.session import Session
-from holdfast.core.statements import WithStatement
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
@@ -75,7 +75,7 @@ BUGS = {
         "once", "once: twice", once.KeyRun, "begin", "if await self.is_done()", "if False"
     ),
     "a second copy of an interrupted request sets a mark": Bug(
-        "once", "agreement: has ended", Session, "enter", "claim_state.unknown = True", "pass", range(56_038, 60_000)
+        "once", "agreement: has ended", Session, "enter", "claim_state.unanswered()", "pass", range(56_038, 60_000)
     ),
     "a task removes the mark of the next": Bug(
         "queued-once", "once: twice", once, "remove_mark", " or claim_id not in (None, found.id)", ""
@@ -107,12 +107,12 @@ BUGS = {
         'if self._claim_state.ended == "lost"', "if False",
     ),
     "a lost leader gets a bare cancellation": Bug(
-        "lost-leaders", "promises: a cancelled block raises LeaseLost", aio.Lease, "_leave",
-        "await self._raise_loss(error)", "pass",
+        "lost-leaders", "promises: a cancelled block raises LeaseLost", aio.Lease, "_exit",
+        "await self._end_cancelled(self.release(), error)", "pass",
     ),
     "a leader that stops leaves its claim": Bug(
-        "lost-leaders", "promises: the claim of a former leader", ClaimRegistry, "mark_unsure",
-        "self.release_later(claim_state, self.runtime.now())", "pass",
+        "lost-leaders", "promises: the claim of a former leader", ClaimState, "renewal_failed",
+        ", leave_at=now", "",
     ),
     "Both returns a lease that has ended": Bug(
         "both", "agreement: ended lease", both, "acquire", " and lease.is_held", ""
@@ -124,47 +124,47 @@ BUGS = {
         "both", "progress", both, "_undo", "await old.undo()", "pass"
     ),
     "a block leaves its task open to cancellation": Bug(
-        "lock-uses", "promises: the loss of a lease cancels no task", held_leases.HeldLeases, "not_released_by",
-        "if is_kept else", "if False else",
+        "lock-uses", "promises: the loss of a lease cancels no task", aio.Lock, "_exit",
+        "if entry.is_given_back and", "if False and",
     ),
     "a sticky lock keeps the options of its first use": Bug(
         "lock-uses", "promises: a lease ends after max_hold_s", KeptLease, "suits", "spec is self.spec", "True"
     ),
     "an inner release frees a reentrant lock": Bug(
-        "lock-uses", "promises: only the outermost", lease_holder.LeaseHolder, "take_out", "all(", "1 or all("
+        "lock-uses", "promises: only the outermost", LeaseBase, "_let_go",
+        "shares.remove(id(self))", "shares.clear()"
     ),
     "a thread's next job uses the lock of the last": Bug(
-        "threads", "promises: the thread's next job", Origin, "is_callers", "if self._job is None", "if True"
+        "threads", "promises: the thread's next job", Origin, "seems_other_work",
+        "if self._job is None", "if True"
     ),
     "all generators of a thread are one holder": Bug(
-        "threads", "promises: another generator", Origin, "is_callers", "self._is_in_other_generator()", "False"
+        "threads", "promises: another generator", Origin, "seems_other_work", "if asking and", "if False and"
     ),
     "a generator loses its lock in another thread": Bug(
-        "threads", "promises: a reentrant lock lets", held_leases.HeldLeases, "_candidates", "*resumed, ", ""
+        "threads", "promises: a reentrant lock lets", held_leases.HeldLeases, "_near",
+        "*filter(_encloses_caller, moved), ", "",
     ),
     "a block whose exit is skipped keeps its lock": Bug(
-        "threads", "promises: a lease ends with its block", WithStatement, "on_left", "range(3)", "()"
+        "threads", "promises: a lease ends with its block", Block, "_finish",
+        "if self.entry is not None and", "if False and",
     ),
     "a lease that Ctrl-C orphans is kept": Bug(
         "lock-uses", "progress", LeaseBase, "_give_up",
         "self._session.renewer.release_unused(self._claim_state)", "self._claim_state.handle = None",
     ),
-    "a second Ctrl-C, in a hook, skips the release": Bug(
-        "lock-uses", "agreement: has ended", ClaimRegistry, "end_and_release",
-        "finally:", "except ZeroDivisionError: pass\n    else:", range(3825, 20_000),
-    ),
     "a hook hears of two ends": Bug(
         "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
     ),
     "an extension counts before the engine has confirmed it": Bug(
-        "extend", "admission", extending, "_move_end", "claim_state.hold_until =",
-        "claim_state.hold_until = claim_state.deadline =",
+        "extend", "admission", ClaimState, "extend", "end = self.hold_until if",
+        "self.deadline = until; end = self.hold_until if",
     ),
     "a short extension shortens a lease": Bug(
-        "extend", "promises: an extended lease lasts", extending, "_move_end", "max(end, until)", "until"
+        "extend", "promises: an extended lease lasts", ClaimState, "extend", "max(end, until)", "until"
     ),
     "an extended lease is renewed for ever": Bug(
-        "extend", "promises: a lease without progress", extending, "_move_end", "max(end, until)", "1e9"
+        "extend", "promises: a lease without progress", ClaimState, "extend", "max(end, until)", "1e9"
     ),
     "locks are taken in the caller's order": Bug(
         "several", "progress", several, "specs", "sorted(set(map(check_name, names)))", "names"

@@ -48,7 +48,7 @@ BUGS = {
         Session, "enter_many", "_entered(claim_state, sent,", f"_entered(claim_state, {NOW},", "memory", "deadlines"
     ),
     "a lease counts from the reply to its renewal": Bug(
-        Renewer, "_renew_all", "status, sent)", f"status, {NOW})", "memory", "deadlines"
+        Renewer, "_renew_all", "statuses[claim.id], sent)", f"statuses[claim.id], {NOW})", "memory", "deadlines"
     ),
     "a lease counts from the reply to a waiter's renewal": Bug(
         Session, "_renew_now", "return sent, status", f"return {NOW}, status", "memory", "deadlines"

@@ -9,11 +9,16 @@ def renew_now(client: Any) -> bool:
     """Let a client of either API renew all its leases at once. Return True, for use in a condition of `eventually`."""
     renewer = client.session.renewer
     for claim_state in list(renewer.claim_states.values()):
-        claim_state.due = 0.0
-        renewer.reschedule(claim_state)
+        renewer.hurry(claim_state, 0.0)
     return True
 
 
 def set_patience(client: Any, patience_s: float) -> None:
     """Set for how long a client repeats requests that its engine does not answer."""
     client.session.patience_s = patience_s
+
+
+def is_any_held(client: Any) -> bool:
+    """Return whether a client still records an acquisition whose lease or block has not ended."""
+    by_strand = client.session.held_leases.by_key.values()
+    return any(one.lease is not None for strands in by_strand for some in strands.values() for one in some)

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, NamedTuple, TypeVar
 
+from holdfast._runtime.strands import Strand
 from holdfast._runtime.threads import drive
 from holdfast.contract import Deliver, Request
 from holdfast.core.session import Session
@@ -78,6 +79,7 @@ class Runtime:
 
     inbox = "me"
     link = None
+    blocks = False
 
     def __init__(self) -> None:
         self.time = START_S
@@ -89,7 +91,7 @@ class Runtime:
         self.events: list[Event] = []
         self._link = MemoryLink(self.engine)
         self._link.inbox = self.inbox
-        self.mine: dict[Any, Any] = {}
+        self._strand = Strand(self)
         self.session = Session(self.engine, self, patience_s=5.0, owner="test", hooks=(self.events.append,))
         self.hears = True  # whether this client receives the engine's signals
         self._plans: list[tuple[float, int, Callable[[], object]]] = []
@@ -122,7 +124,7 @@ class Runtime:
         """Return the time of the renewer's next round."""
         renewer = self.session.renewer
         drive(renewer._update_schedule())
-        return renewer._schedule.next_at
+        return renewer._times.next_at
 
     def pass_time(self, seconds: float) -> None:
         self._turn(self.time + seconds)
@@ -162,8 +164,8 @@ class Runtime:
     def mutex(self) -> threading.Lock:
         return threading.Lock()
 
-    def local_values(self) -> dict[Any, Any]:
-        return self.mine
+    def strand(self) -> Strand:
+        return self._strand
 
     def mailbox(self) -> Box:
         return Box()

@@ -28,7 +28,7 @@ SECTIONS = {
         "Locks": [
             ": Lock* RWLock* Lease* StickyLease* LockOptions* RateLimit*",
             ": LockSet* Leases* Claimant*",
-            ": Strategy* Queue Adaptive Backoff Poll Spin Both DistributedLock",
+            ": Strategy* Queue Adaptive Backoff Poll Spin work Both DistributedLock",
         ],
         "Once": [": Once* OncePer* NoResult"],
         "Cells and fencing": [

@@ -69,7 +69,7 @@ class RenewerProcess:
             self._used, number = max(self._used, row + 1), next(self._numbers)
             table.write(row, _table_lease(number, claim_state))
             self._rows[claim_state.claim.id] = row, number
-            claim_state.helper_deadline = functools.partial(table.renewed_until, row, number)
+            claim_state.renew_also_by(functools.partial(table.renewed_until, row, number))
             check_s = claim_state.claim.ttl_s / CHECKS
             self._check_s, sooner = min(check_s, self._check_s), check_s < self._check_s
             self._write_header(table)

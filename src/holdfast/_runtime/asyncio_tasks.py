@@ -8,9 +8,7 @@ import contextlib
 import inspect
 import sys
 import threading
-import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
-from functools import partial
 from typing import Any, TypeVar
 
 from .._util import clock
@@ -18,6 +16,7 @@ from .._util.chance import chance
 from ..contract import AsyncLink, Deliver, Request
 from ..errors import Misuse
 from ..model import NEVER_S, Signal, Turnstile
+from . import strands
 
 T = TypeVar("T")
 
@@ -108,19 +107,6 @@ class BlockCanceller:
         return self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
 
 
-class _TaskValues(dict[Any, Any]):
-    """The values of one task, which are discarded with it."""
-
-    __slots__ = ("__weakref__", "_task")
-
-    def __init__(self, task: asyncio.Task[Any], discard: Callable[[Any], object]) -> None:
-        self._task = weakref.ref(task, discard)
-
-    def has_ended(self) -> bool:
-        task = self._task()
-        return task is None or task.done()
-
-
 class AsyncioRuntime:
     """The `Runtime` of one event loop."""
 
@@ -130,26 +116,19 @@ class AsyncioRuntime:
         self.now = now
         self._loop = asyncio.get_running_loop()
         self._thread_id = threading.get_ident()
-        self.on_stop: Callable[[], object] = int
-        """What to call when other code cancels a background task, as `asyncio.run` does at its end."""
+        self.on_cancelled: Callable[[object], object] = id
+        """Is given the coroutine of a background task that other code has cancelled, as `asyncio.run` does."""
         self.new_link: Callable[[], AsyncLink] | None = None
         """Opens a link for a call from another event loop, if ``link`` works only on its own."""
         self._background: set[asyncio.Task[None]] = set()
-        self._local_values: dict[int, _TaskValues] = {}  # by the id of the task
 
     wall = staticmethod(clock.wall)
     random = staticmethod(chance.random)
-    mutex = staticmethod(threading.Lock)
+    mutex = staticmethod(threading.RLock)
+    strand = staticmethod(strands.running)
+    blocks = False
     block_canceller = staticmethod(BlockCanceller)
     lock = staticmethod(asyncio.Lock)
-
-    def local_values(self) -> dict[Any, Any]:
-        task = asyncio.current_task(self._loop)
-        mine = self._local_values.get(id(task))
-        if mine is None:
-            assert task is not None
-            mine = self._local_values[id(task)] = _TaskValues(task, partial(self._local_values.pop, id(task)))
-        return mine
 
     async def sleep(self, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
@@ -237,7 +216,7 @@ class AsyncioRuntime:
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         self._background.discard(task)
         if task.cancelled():
-            self.on_stop()
+            self.on_cancelled(task.get_coro())
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         """Call a user's function on the event loop. If it returns a coroutine, run that as a task.

@@ -8,6 +8,7 @@ from typing import Any, Protocol, TypeVar
 
 from ..contract import Deliver, Request
 from ..model import Signal, Turnstile
+from .strands import Strand
 
 T = TypeVar("T")
 
@@ -48,15 +49,17 @@ class Runtime(Protocol):
     def mutex(self) -> AbstractContextManager[object]:
         """Return a mutex that protects data from other threads of this process. Do no I/O while you hold it.
 
-        For synchronous clients the mutex is reentrant, because a signal handler may need it while the
-        interrupted thread holds it.
+        It is reentrant, because a signal handler may need it while the interrupted thread holds it.
         """
         ...
 
-    def local_values(self) -> dict[Any, Any]:
-        """Return a dictionary that is private to the current thread or task, and is discarded
-        when that thread or task ends.
-        """
+    def strand(self) -> Strand:
+        """Return the running task, or else the running thread."""
+        ...
+
+    @property
+    def blocks(self) -> bool:
+        """Whether a wait stops the whole thread, with all its tasks."""
         ...
 
     async def sleep(self, delay_s: float) -> None:

@@ -6,20 +6,19 @@ Its methods are declared ``async``, but block and never suspend. So `drive` runs
 from __future__ import annotations
 
 import queue
-import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from .._util import clock, descriptors
 from .._util.chance import chance
 from .._util.clock import monotonic
-from .._util.thread_queue import ThreadQueue, is_background, longest_sleep_s
+from .._util.thread_queue import ThreadQueue, longest_sleep_s
 from ..contract import BlockingLink, Deliver, Request
 from ..errors import Unsupported
 from ..model import NEVER_S, Signal, Turnstile
+from . import strands
 
 T = TypeVar("T")
 
@@ -147,21 +146,13 @@ class ThreadRuntime:
         self.inbox = link.inbox
         self.now = now
         self._reading: SignalReading | None = getattr(link, "reading", None)
-        self.local_values: Callable[[], dict[Any, Any]] = partial(getattr, threading.local(), "__dict__")
 
     wall = staticmethod(clock.wall)
     random = staticmethod(chance.random)
-    mutex = staticmethod(threading.RLock)  # reentrant, because a signal handler may close the client or release a lock
+    mutex = staticmethod(threading.RLock)
     mailbox = staticmethod(ThreadMailbox)
-
-    @staticmethod
-    def is_only_thread() -> bool:
-        """Return whether the program has no thread or greenlet but the main thread, which is the one that runs."""
-        main = threading.main_thread()
-        if threading.current_thread() is not main or "greenlet" in sys.modules:
-            return False
-        own = {one.ident for one in threading.enumerate() if one is main or is_background(one)}
-        return own.issuperset(sys._current_frames())  # pyright: ignore[reportPrivateUsage]
+    strand = staticmethod(strands.running)
+    blocks = True
 
     async def sleep(self, delay_s: float) -> None:
         longest_s = longest_sleep_s()

@@ -10,7 +10,6 @@ import collections
 import contextlib
 import inspect
 import threading
-import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
@@ -21,6 +20,7 @@ from .._util.chance import chance
 from .._util.messages import get_logger
 from ..contract import BlockingLink, Deliver, Request
 from ..model import Signal, Turnstile
+from . import strands
 from .threads import refuse_subinterpreter
 
 T = TypeVar("T")
@@ -94,21 +94,19 @@ class TrioRuntime:
         self._threads = trio.CapacityLimiter(THREADS)
         self._batch_threads = trio.CapacityLimiter(THREADS)
         self._background: set[trio.CancelScope] = set()
-        self._local_values: weakref.WeakKeyDictionary[trio.lowlevel.Task, dict[Any, Any]] = weakref.WeakKeyDictionary()
         self._closed = trio.Event()
         self._has_stopped = False
-        self.on_stop: Callable[[], object] = int
+        self.on_cancelled: Callable[[object], object] = id
         """What to call before the connections are closed, which ends the leases on some engines."""
         self.spawn(self._keep_open(), "holdfast-link")
 
     wall = staticmethod(clock.wall)
     random = staticmethod(chance.random)
-    mutex = staticmethod(threading.Lock)
+    mutex = staticmethod(threading.RLock)
+    strand = staticmethod(strands.running)
+    blocks = False
     block_canceller = staticmethod(BlockCanceller)
     lock = staticmethod(trio.Lock)
-
-    def local_values(self) -> dict[Any, Any]:
-        return self._local_values.setdefault(trio.lowlevel.current_task(), {})
 
     async def sleep(self, delay_s: float) -> None:
         await trio.sleep(max(0.0, delay_s))
@@ -197,7 +195,7 @@ class TrioRuntime:
             await trio.sleep_forever()
         finally:
             self._has_stopped = True
-            self.on_stop()
+            self.on_cancelled(None)
             await self._in_thread(self.link.close)
             self._closed.set()
 

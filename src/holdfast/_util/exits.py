@@ -9,7 +9,6 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from typing import Any
 
 from . import forks
 
@@ -20,18 +19,6 @@ has_ended = False
 """Whether the clean-up has run to its end."""
 
 _steps: list[Callable[[], object]] = []
-
-
-class ThreadCallback:
-    """A callback, and the thread that asked for it. If that thread still runs at the end, it has to be told."""
-
-    __slots__ = ("_callback", "thread")
-
-    def __init__(self, callback: Callable[[], Any]) -> None:
-        self._callback, self.thread = callback, threading.current_thread()
-
-    def __call__(self) -> Any:
-        return self._callback()
 
 
 def at_end(step: Callable[[], object], *, last: bool = False) -> None:

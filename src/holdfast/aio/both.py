@@ -1,24 +1,27 @@
 """Helps a running system migrate from another library's lock to a holdfast lock, by holding both locks at once."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from types import TracebackType
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from .._migration import foreign_locks
-from ..core.lease_holder import Acquisition
+from ..core.blocks import Block
+from ..core.held_leases import Acquisition
 from ..core.locks import both
 from ..core.locks import lease as leases
-from ..core.locks.options import LockSpec
-from ..core.session import Session
 from ..errors import AcquireTimeout, Misuse
+from . import tasks  # asyncio only
 from .lease import Lease
 from .lock import Lock
-from .tasks import sure_exit
+from .managers import Acquired
+
+_Acquire = Callable[[float | None], Awaitable[Lease | None]]
 
 
-class Both:
+class Both(Acquired[Lease]):
     """A pair of locks that are acquired and released together: ``old`` from another library, and ``new`` from holdfast.
 
     Use it to migrate a running system in three steps. Version 1 of your program uses the old lock, version 2 uses
@@ -55,13 +58,12 @@ class Both:
         """
         return await self._acquire(timeout_s)
 
-    async def _acquire(self, timeout_s: float | None, block: Both | None = None) -> Lease:
-        new = self._new
-        session, spec = self._live()
+    async def _acquire(self, timeout_s: float | None, block: Block | None = None) -> Lease:
+        session, spec = self._new._client.session, self._new._spec
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
         # This raises if the caller would wait for itself.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
-        lease = await self._acquire_pair(new.acquire, waits_s, block)
+        lease = await self._acquire_pair(self._new.acquire, waits_s, block)
         if lease is None:
             raise AcquireTimeout(
                 f"{spec.turnstile.address} was not acquired: timed out waiting for 'old', the first of the "
@@ -76,58 +78,39 @@ class Both:
         """
         return await self._acquire_pair(lambda _: self._new.try_acquire(), 0)
 
-    async def _acquire_pair(
-        self, new: Callable[[float | None], Awaitable[Lease | None]], timeout_s: float | None, block: Both | None = None
-    ) -> Lease | None:
-        session, spec = self._live()
-        old = foreign_locks.adapter_for(self._old, on_tasks=True)
-        lease: Lease | None = await both.acquire(session, spec, old, new, timeout_s, block)
+    async def _acquire_pair(self, new: _Acquire, timeout_s: float | None, block: Block | None = None) -> Lease | None:
+        session, old = self._new._client.session, foreign_locks.adapter_for(self._old, on_tasks=True)
+        lease: Lease | None = await both.acquire(session, self._new._spec, old, new, timeout_s, block, block and self)
         return lease
 
+    def _begin_release(self) -> Coroutine[Any, Any, None]:  # asyncio only
+        pair = both.settle(self._new)
+        return both.release(pair, pair.lease.release)
+
+    @tasks.begins_at_call(_begin_release)
     async def release(self) -> None:
         """Release both locks that a program holds while it migrates to holdfast: its old lock, and the holdfast lock.
 
         If the current task acquired them several times, only the latest acquisition is undone. Raises `Misuse` if the
         task does not hold them, and `LeaseLost` if one of them was already lost.
         """
-        pair = both.pop(*self._live())
+        pair = both.settle(self._new)
         await both.release(pair, pair.lease.release)
 
-    async def __aenter__(self) -> Lease:
-        session, spec = self._live()
-        before = both.last(session, spec)
-        try:
-            lease = await self._acquire(None, self)
-            if spec.cancel_on_lost:  # asyncio only
-                lease._cancel_task_on_lost()  # pyright: ignore[reportPrivateUsage]
-            return lease
-        except BaseException:
-            if both.last(session, spec) is not before:
-                # An interrupt came just after the acquisition. Python does not call `__aexit__` when `__aenter__`
-                # raises.
-                await self.__aexit__(None, None, None)
-            raise
+    async def _enter(self, block: Block) -> Lease:
+        lease = await self._acquire(None, block)
+        if self._new._spec.cancel_on_lost:  # asyncio only
+            lease._cancel_task_on_lost()
+        return lease
 
-    @sure_exit
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        kept = both.not_released_by(*self._live(), self)  # asyncio only
-        if kept is not None and kept._stop_cancelling(error):  # asyncio only
-            await kept._end_cancelled(self, error)
-        pair = both.pop(*self._live(), self)
-        await both.release(pair, lambda: pair.lease._leave(error), error)
+    def _entered_by_hand(self) -> Acquisition:
+        return self._new._client._held_leases.entered_by_hand(both.key_and_name(self._new._spec)[0], self)
 
-    async def _finish(self, acquisition: Acquisition | None) -> None:
-        """Do what an interrupted end of a block has left undone."""
-        if acquisition is not None and acquisition.is_open:
-            await self.__aexit__(None, None, None)
-        elif acquisition is not None and acquisition.owed is not None:
-            lease: Lease = acquisition.owed.lease
-            await lease.release()
-
-    def _live(self) -> tuple[Session, LockSpec]:
-        return self._new._client.session, self._new._spec  # pyright: ignore[reportPrivateUsage]
+    async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
+        if entry.is_given_back and entry.lease.lease._stop_cancelling(error):  # asyncio only
+            await entry.lease.lease._end_cancelled(self._exit(entry, error), error)
+        pair = entry.held.end_block(entry, both.key_and_name(self._new._spec)[1])
+        await both.release(pair, lambda: pair.lease._exit(None, error), error)
 
     def __repr__(self) -> str:
         return f"<Both {self._old!r} and {self._new!r}>"

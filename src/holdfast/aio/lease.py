@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from types import TracebackType
-from typing import NoReturn, Self
-
+from ..core.blocks import Block
 from ..core.locks import detaching, extending
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
-from ..core.session import lost_message
-from ..errors import LeaseLost
-from .tasks import AsyncLeaseBase, sure_exit
+from .managers import Released
+from .tasks import AsyncLeaseBase
 
 
-class Lease(AsyncLeaseBase):
+class Lease(AsyncLeaseBase, Released):
     """A lock, semaphore permit or group membership that this client holds. Leaving its
     ``async with`` block releases it.
     """
@@ -25,9 +22,11 @@ class Lease(AsyncLeaseBase):
     async def release(self) -> None:
         """Release the lease, so that the next waiter gets it. Any task may call this.
 
-        A second call does nothing. Raises `LeaseLost` if the lease was lost before.
+        A second call does nothing. Raises `LeaseLost` if the lease was lost before. A reentrant lock becomes free
+        when the leases of all its acquisitions are released.
         """
-        await self._session.release(self._claim_state)
+        if self._let_go():
+            await self._session.release(self._claim_state)
 
     async def extend(self, seconds: float) -> None:
         """Let a lease with ``renew=False`` or ``max_hold_s`` last for at least ``seconds`` from now.
@@ -49,7 +48,7 @@ class Lease(AsyncLeaseBase):
         because the client keeps such a lease for reuse. Raises `Unsupported` if the engine ties leases to their
         client's connection or session.
         """
-        return await detaching.detach(self._session, self._claim_state)
+        return await detaching.detach(self._session, self)
 
     async def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until the lease is lost, and return True.
@@ -58,43 +57,15 @@ class Lease(AsyncLeaseBase):
         """
         return await leases.wait_lost(self._session, self._claim_state, timeout_s)
 
-    async def __aenter__(self) -> Self:
-        self._session.held_leases.enter(self)
+    def _begin(self, block: Block) -> None:
+        self._session.held_leases.enter(self, block)
         if self._cancels:  # asyncio only
             self._cancel_task_on_lost()
-        return self
 
-    @sure_exit
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._leave(error)
-
-    async def _finish(self, _: object) -> None:
-        """Do what an interrupted end of a block has left undone."""
-        await self.release()
-
-    async def _leave(self, error: BaseException | None) -> None:
-        if self._stop_cancelling(error):  # asyncio only
-            await self._raise_loss(error)
-        try:
-            await self.release()
-        except LeaseLost as lost:
-            if error is None:
-                raise
-            error.add_note(str(lost))
-
-    async def _raise_loss(self, error: BaseException | None) -> NoReturn:  # asyncio only
-        """Release this lost lease, and raise `LeaseLost` from ``error``.
-
-        When the lease was lost, holdfast cancelled the task that was using it. ``error`` is the
-        resulting `CancelledError`.
-        """
-        try:
-            await self.release()
-        except LeaseLost as lost:
-            raise lost from error
-        raise LeaseLost(lost_message(self._claim_state)) from error
+    async def _exit(self, _: object, error: BaseException | None) -> None:  # asyncio only
+        if self._stop_cancelling(error):
+            await self._end_cancelled(self.release(), error)
+        await super()._exit(self, error)
 
 
 class StickyLease(StickyBase, Lease):
@@ -115,6 +86,8 @@ class StickyLease(StickyBase, Lease):
         A second call does nothing. Raises `LeaseLost` if the lease had already been lost.
         """
         try:
+            if not self._let_go():
+                return
             claim_state = self._end_use()
             if claim_state is not None:
                 await self._session.release(claim_state)

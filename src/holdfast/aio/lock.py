@@ -1,13 +1,17 @@
 """Locks, semaphores and read-write locks of the asyncio API."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
 import functools
+import warnings
 from collections.abc import Awaitable, Callable, Coroutine
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, cast
 
-from ..core.lease_holder import Acquisition, LeaseHolder
+from .._runtime.strands import Strand
+from ..core.blocks import Block
+from ..core.held_leases import Acquisition
 from ..core.locks import claimants
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
@@ -17,15 +21,17 @@ from ..core.locks.names import call_namer, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
 from ..core.session import Session
 from ..errors import AcquireTimeout, HoldfastError
+from . import tasks  # asyncio only
 from .lease import Lease, StickyLease
 from .lifetime import AsyncClientBase
-from .tasks import check_function, sure_exit
+from .managers import Acquired
+from .tasks import check_function
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class Lock:
+class Lock(Acquired[Lease]):
     """A distributed lock or semaphore. You get one from `Client.lock`, from `Client.semaphore`, or as the read or
     write side of an `RWLock`.
 
@@ -46,6 +52,11 @@ class Lock:
         """The name of the lock as it was given. Placeholders such as ``{invoice_id}`` are not filled in."""
         return self._spec.turnstile.name
 
+    def _begin_acquire(self, timeout_s: float | None = None, **foreign: Never) -> Any:  # asyncio only
+        lock_options.refuse_acquire_options(foreign)
+        return self._acquire(timeout_s, asker=self._client._held_leases.strand())
+
+    @tasks.begins_at_call(_begin_acquire)
     async def acquire(self, timeout_s: float | None = None, **foreign: Never) -> Lease:
         """Wait until the lock is free, acquire it, and return its lease.
 
@@ -57,87 +68,76 @@ class Lock:
         Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the engine could not be reached.
         In both cases, the lock was not acquired. Raises `Misuse` if the caller would certainly wait for itself.
         """
-        if foreign:
-            lock_options.refuse_acquire_options(foreign)
-        session = self._client.session
-        return await self._acquire(session, session.held_leases.own(), timeout_s)
+        lock_options.refuse_acquire_options(foreign)
+        return await self._acquire(timeout_s)  # type: ignore[return-value]
 
     async def _acquire(
-        self, session: Session, own: LeaseHolder, timeout_s: float | None, block: Lock | None = None
-    ) -> Lease:
-        """Wait for the lock. ``block`` is the object of the ``async with`` statement, whose end releases the lease."""
-        spec, held = self._spec, session.held_leases
-        may_hold = own.held or held.in_generators
-        lease: Lease | None = held.callers_lease(spec.key) if may_hold and spec.reentrant else None
-        if lease is not None:
-            held.push(spec.key, lease, block)
-            return lease
-        waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        strategy = (
-            leases.strategy_for(session, spec, waits_s, in_block=block is not None) if may_hold else spec.strategy
-        )
+        self, timeout_s: float | None, block: Block | None = None, asker: Strand | None = None, *, waits: bool = True
+    ) -> Lease | None:
+        """Acquire the lock, which the end of ``block`` releases, or a call of the ``asker``. Return None if it is
+        taken, unless this ``waits``.
+        """
+        session, spec = self._client.session, self._spec
+        held, waits_s = session.held_leases, spec.timeout_s if timeout_s is None else timeout_s
+        strategy, lease = spec.strategy, None
         try:
+            while spec.reentrant and (outer := held.callers(spec.key)) is not None:
+                if (lease := outer._twin())._join(outer):
+                    return self._record(session, lease, block, asker)
+            if waits and (spec.key in held.by_key or spec.turnstile.kind == "rwlock"):
+                strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
-                use = StickyUse()
-                lease = StickyLease(session, use, spec.on_unsure)
-                if not session.sticky_leases.reuse(use, spec):
-                    await session.sticky_leases.acquire(use, spec, waits_s)
+                lease, sticky = StickyLease(session, use := StickyUse(), spec.on_unsure), session.sticky_leases
+                is_held = sticky.reuse(use, spec) or await sticky.acquire(use, spec, waits_s, waits=waits)
             else:
-                claim_state = leases.new_claim_state(session, spec)
-                lease = Lease(session, claim_state, spec.on_unsure)
-                await leases.acquire(session, claim_state, strategy, waits_s)
-            held.push(spec.key, lease, block, own)
+                lease = Lease(session, claim_state := leases.new_claim_state(session, spec), spec.on_unsure)
+                if is_held := waits:
+                    await leases.acquire(session, claim_state, strategy, waits_s)
+                else:
+                    is_held = await leases.try_acquire(session, claim_state)
+            return self._record(session, lease, block, asker) if is_held else None
         except HoldfastError as error:
             if isinstance(error, AcquireTimeout) and (why := session.own_waits.own_reason(spec.turnstile, spec.weight)):
                 error.add_note(why)
             raise
         except BaseException:
             if lease is not None:
-                lease._give_up()  # pyright: ignore[reportPrivateUsage]
+                lease._give_up()
             raise
+
+    def _record(self, session: Session, lease: Lease, block: Block | None, asker: Strand | None = None) -> Lease:
+        spec = self._spec
+        new = session.held_leases.push(spec.key, lease, block, block and self, traced=spec.reentrant)
+        new.asker = asker or new.strand
+        if block is not None and spec.cancel_on_lost:  # asyncio only
+            lease._cancel_task_on_lost()
         return lease
 
+    def _begin_try(self) -> Any:  # asyncio only
+        return self._acquire(None, asker=self._client._held_leases.strand(), waits=False)
+
+    @tasks.begins_at_call(_begin_try)
     async def try_acquire(self) -> Lease | None:
         """Acquire the lock if it is free now, and return its lease. Return None if the lock is taken.
 
         Raises `Unavailable` if the engine could not be reached.
         """
-        return await self._try()
+        return await self._acquire(None, waits=False)
 
-    async def _try(self, block: Lock | None = None) -> Lease | None:
-        session, spec = self._client.session, self._spec
-        held = session.held_leases
-        lease: Lease | None = held.callers_lease(spec.key) if spec.reentrant else None
-        if lease is not None:
-            held.push(spec.key, lease, block)
-            return lease
-        try:
-            if spec.sticky:
-                use = StickyUse()
-                lease = StickyLease(session, use, spec.on_unsure)
-                acquired = session.sticky_leases.reuse(use, spec) or await session.sticky_leases.try_acquire(use, spec)
-            else:
-                claim_state = leases.new_claim_state(session, spec)
-                lease = Lease(session, claim_state, spec.on_unsure)
-                acquired = await leases.try_acquire(session, claim_state)
-            if acquired:
-                held.push(spec.key, lease, block)
-        except BaseException:
-            if lease is not None:
-                lease._give_up()  # pyright: ignore[reportPrivateUsage]
-            raise
-        return lease if acquired else None
+    def _begin_release(self) -> Any:  # asyncio only
+        return tasks.release_if_any(self._client._held_leases.settle(self._spec.key, self._spec.turnstile.address))
 
+    @tasks.begins_at_call(_begin_release)
     async def release(self) -> None:
         """Release this lock. If the current task has acquired it several times, undo only the latest acquisition.
 
-        A task can also clean up after another task that ended without releasing the lock. This happens only if the
-        current task does not hold the lock itself. To release a lock elsewhere, pass on its `Lease`.
+        A task that has not acquired the lock can release it for one that has ended, if only one acquisition can be
+        meant. To release a lock anywhere else, pass on its `Lease`.
 
-        Raises `Misuse` if there is nothing to release, and `LeaseLost` if the lease had already been lost.
+        Raises `Misuse` if there is nothing to release or it is unclear what, and `LeaseLost` if the lease had already
+        been lost.
         """
-        lease, last = leases.pop_held(self._client.session, self._spec)
-        if last:
+        if (lease := self._client._held_leases.settle(self._spec.key, self._spec.turnstile.address)) is not None:
             await lease.release()
 
     async def holders(self) -> list[Claimant]:
@@ -152,41 +152,35 @@ class Lock:
         """Return who is in this lock's queue, the next first. Like `holders`, this may be outdated when it returns."""
         return await claimants.look(self._client.session, self._spec.turnstile, admitted=False)
 
-    async def __aenter__(self) -> Lease:
-        session = self._client.session
-        own = session.held_leases.own()
-        depth = own.depth(self._spec.key) if own.held else 0
+    async def _enter(self, block: Block) -> Lease:
+        if self._spec.on_busy == "skip":
+            warnings.warn(
+                f"{self!r}: on_busy='skip' cannot skip a block, so it waits; use try_acquire()", RuntimeWarning, 3
+            )
+        return cast(Lease, await self._enter_or_skip(block, waits=self._spec.on_busy != "raise"))
+
+    async def _enter_or_skip(self, block: Block, *, waits: bool) -> Lease | None:
+        """Acquire the lock for a block. Unless it ``waits``, do as ``on_busy`` says, and return None to skip it."""
+        spec = self._spec
         try:
-            lease = await self._acquire(session, own, None, self)
-            if self._spec.cancel_on_lost:  # asyncio only
-                lease._cancel_task_on_lost()  # pyright: ignore[reportPrivateUsage]
-            return lease
-        except BaseException:
-            if own.depth(self._spec.key) > depth:
-                # An interrupt came just after the acquisition. Python does not call `__aexit__` when `__aenter__`
-                # raises.
-                await self.__aexit__(None, None, None)
-            raise
+            if not waits and (spec.timeout_s is None or self._client._held_leases.stuck(spec.key, for_ever=False)):
+                if (lease := await self._acquire(None, block, waits=False)) is None:
+                    raise AcquireTimeout(f"{spec.turnstile.address} is taken by another holder")
+                return lease
+            return await self._acquire(None, block)
+        except AcquireTimeout:
+            if waits or spec.on_busy == "raise":
+                raise
+            return None
 
-    @sure_exit
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        session = self._client.session
-        kept = session.held_leases.not_released_by(self._spec.key, self)  # asyncio only
-        if kept is not None and kept._stop_cancelling(error):  # asyncio only
-            await kept._end_cancelled(self, error)
-        lease, last = leases.pop_held(session, self._spec, self)
-        if last:
-            await lease._leave(error)
+    def _entered_by_hand(self) -> Acquisition:
+        return self._client._held_leases.entered_by_hand(self._spec.key, self)
 
-    async def _finish(self, acquisition: Acquisition | None) -> None:
-        """Do what an interrupted end of a block has left undone."""
-        if acquisition is not None and acquisition.is_open:
-            await self.__aexit__(None, None, None)
-        elif acquisition is not None and acquisition.owed is not None:
-            lease: Lease = acquisition.owed
-            await lease.release()
+    async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
+        if entry.is_given_back and entry.lease._stop_cancelling(error):  # asyncio only
+            await entry.lease._end_cancelled(self._exit(entry, error), error)
+        lease = entry.held.end_block(entry, self._spec.turnstile.address)
+        await lease._exit(lease, error)
 
     def __call__(self, function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
         """Decorate a function or method, so that each call of it holds the lock.
@@ -208,53 +202,26 @@ class Lock:
 
         return locked
 
-    async def _enter(self) -> Lease | None:
-        """Acquire the lock for one call of a decorated function. Return None if ``on_busy`` says to skip the call."""
-        spec = self._spec
-        if spec.on_busy == "wait":
-            return await self.__aenter__()
-        if spec.timeout_s is not None and not self._client.session.held_leases.stuck_leases(spec.key, for_ever=False):
-            try:
-                return await self.__aenter__()
-            except AcquireTimeout:
-                if spec.on_busy == "raise":
-                    raise
-                return None
-        lease = await self._try(self)
-        if lease is None and self._spec.on_busy == "raise":
-            raise AcquireTimeout(f"{self._spec.turnstile.address} is taken by another holder")
-        if lease is not None and self._spec.cancel_on_lost:  # asyncio only
-            lease._cancel_task_on_lost()  # pyright: ignore[reportPrivateUsage]
-        return lease
-
     def __repr__(self) -> str:
         return f"<Lock {self._spec.turnstile.address}>"
 
 
-class _Call:
+class _Call(Acquired[Lease | None]):
     """The block of one call of a decorated function. Entering it gives None if the call is to be skipped."""
 
-    __slots__ = ("_lease", "_lock")
+    __slots__ = ("_lock",)
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
 
-    async def __aenter__(self) -> Lease | None:
+    async def _enter(self, block: Block) -> Lease | None:
         lock = self._lock
-        self._lease = await lock._enter()  # pyright: ignore[reportPrivateUsage]
-        return self._lease
+        return await lock._enter_or_skip(block, waits=lock._spec.on_busy == "wait")
 
-    @sure_exit
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        lock = self._lock
-        if self._lease is not None:
-            await lock.__aexit__(kind, error, trace)
-
-    async def _finish(self, acquisition: Acquisition | None) -> None:
-        lock = self._lock
-        await lock._finish(acquisition)  # pyright: ignore[reportPrivateUsage]
+    async def _exit(self, entry: Acquisition | None, error: BaseException | None) -> None:
+        if entry is not None:
+            lock = self._lock
+            await lock._exit(entry, error)
 
 
 if TYPE_CHECKING:

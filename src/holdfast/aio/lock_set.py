@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
-from ..core.lease_holder import Acquisition
+from ..core.blocks import Block
+from ..core.held_leases import Acquisition
 from ..core.locks import extending, several
 from ..core.session import Session
-from ..errors import AcquireTimeout, LeaseLost
+from ..errors import AcquireTimeout
 from . import tasks  # asyncio only
 from .lease import Lease
 from .lifetime import AsyncClientBase
-from .tasks import sure_exit
+from .managers import Acquired, Released
 
 
-class Leases(Mapping[str, Lease]):
+class Leases(Mapping[str, Lease], Released):
     """The leases of a `LockSet`, by name. Each has its own token. Leaving their ``async with`` block releases them."""
 
     def __init__(self, session: Session, gathering: several.Gathering[Lease]) -> None:
@@ -49,19 +49,9 @@ class Leases(Mapping[str, Lease]):
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
         await self._gathering.release()
 
-    async def __aenter__(self) -> Self:
+    def _begin(self, block: Block) -> None:
         for lease in self.values():
-            self._session.held_leases.enter(lease)
-        return self
-
-    @sure_exit
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._leave(error)
-
-    async def _finish(self, _: object) -> None:
-        await self.release()
+            self._session.held_leases.enter(lease, block)
 
     def _cancel_task_on_lost(self) -> None:  # asyncio only
         self._canceller = tasks.runtime_of(self._session).block_canceller()
@@ -69,18 +59,12 @@ class Leases(Mapping[str, Lease]):
         for lease in self.values():
             lease.on_lost(lambda: once and once.pop()())
 
-    async def _leave(self, error: BaseException | None) -> None:
-        if self._canceller is not None and self._canceller.disarm(error):  # asyncio only
-            error = None
-        try:
-            await self.release()
-        except LeaseLost as lost:
-            if error is None:
-                raise
-            error.add_note(str(lost))
+    async def _exit(self, _: object, error: BaseException | None) -> None:  # asyncio only
+        is_cancelled = self._canceller is not None and self._canceller.disarm(error)
+        await super()._exit(self, None if is_cancelled else error)
 
 
-class LockSet:
+class LockSet(Acquired[Leases]):
     """Locks that are acquired together, all or none. `Client.locks` returns one, and all tasks may share it."""
 
     __slots__ = ("_client", "_options", "_specs")
@@ -103,50 +87,32 @@ class LockSet:
         except AcquireTimeout:
             return None
 
-    async def _acquire(self, timeout_s: float | None, block: LockSet | None = None) -> Leases:
+    async def _acquire(self, timeout_s: float | None, block: Block | None = None) -> Leases:
         session = self._client.session
         held, gathering = session.held_leases, several.Gathering(session, self._specs, Lease)
         try:
             await gathering.run(timeout_s, in_block=block is not None)
             leases = Leases(session, gathering)
-            outer = None if block is None else held.push(several.KEY, leases, block)
             for spec, lease in zip(self._specs, gathering.leases, strict=True):
-                gathering.acquisitions.append(held.push(spec.key, lease))
-                if outer is not None:
-                    held.include(spec.key, outer)
+                held.push(spec.key, lease, block)
+            if block is not None:
+                held.push(several.KEY, leases, block, self)
+            if block is not None and self._options.cancel_on_lost:  # asyncio only
+                leases._cancel_task_on_lost()  # pyright: ignore[reportPrivateUsage]
             return leases
         except BaseException:
             gathering.give_up()
             raise
 
-    async def __aenter__(self) -> Leases:
-        own = self._client.session.held_leases.own()
-        depth = own.depth(several.KEY)
-        try:
-            leases = await self._acquire(self._options.timeout_s, self)
-            if self._options.cancel_on_lost:  # asyncio only
-                leases._cancel_task_on_lost()  # pyright: ignore[reportPrivateUsage]
-            return leases
-        except BaseException:
-            if own.depth(several.KEY) > depth:  # as in `Lock`
-                await self.__aexit__(None, None, None)
-            raise
+    async def _enter(self, block: Block) -> Leases:
+        return await self._acquire(self._options.timeout_s, block)
 
-    @sure_exit
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        lease = several.pop_held(self._client.session, self)
-        lease._gathering.spare_reentered()
-        await lease._leave(error)
+    def _entered_by_hand(self) -> Acquisition:
+        return self._client._held_leases.entered_by_hand(several.KEY, self)  # pyright: ignore[reportPrivateUsage]
 
-    async def _finish(self, acquisition: Acquisition | None) -> None:
-        """Do what an interrupted end of a block has left undone."""
-        if acquisition is not None and acquisition.is_open:
-            await self.__aexit__(None, None, None)
-        elif acquisition is not None and acquisition.owed is not None:
-            lease: Leases = acquisition.owed
-            await lease.release()
+    async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
+        lease = entry.held.end_block(entry, several.KEY)
+        await lease._exit(lease, error)
 
     def __repr__(self) -> str:
         return f"<LockSet {[spec.turnstile.name for spec in self._specs]}>"

@@ -1,6 +1,7 @@
 """Watches the leases that an event loop left behind, and reports their loss.
 
-Nothing renews such a lease. Until it expires it is still held, and a later loop may release it.
+Nothing renews such a lease, unless the loop goes on and the client makes another claim.
+Until it expires it is still held, and a later loop may release it.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import threading
 import time
 import weakref
 
-from ..core.claim_state import ClaimState
+from ..core.renewal.renewer import Renewer
 from ..core.session import Session
 from ..errors import HoldfastError
 from ..sync import last_release
@@ -28,41 +29,45 @@ _watched: weakref.WeakSet[Session] = weakref.WeakSet()
 
 def watch(session: Session) -> None:
     """Report the leases of ``session`` as lost when they expire, since its renewer has stopped."""
+    session.drop_finalizer()  # the loop is probably ending, and could no longer close anything
     if session.claim_states and not session.renewer.closing and session not in _watched:
         _watched.add(session)
         with contextlib.suppress(RuntimeError):  # no thread can be started while the interpreter shuts down
             threading.Thread(target=_watch, args=(session,), name="holdfast-stranded", daemon=True).start()
 
 
-def lose_all(session: Session) -> None:
-    """Report all leases of ``session`` as lost now, since its connections are being closed."""
-    if not session.renewer.closing:
-        claim_states = list(session.claim_states.values())
-        _lose(session, claim_states)
-        session.renewer.unreleased.update({one.claim.id: one for one in claim_states})  # for the end of the process
+def recover(renewer: Renewer, cancelled: object) -> None:
+    """Go on after other code has cancelled a background task. The event loop may be ending."""
+    if renewer.closing or not isinstance(session := renewer.session(), Session):
+        return
+    if cancelled is not None:
+        renewer.recover(cancelled)
+        watch(session)
+        return
+    # The connections are being closed, which ends the leases on some engines. The end of the process releases the rest.
+    session.drop_finalizer()
+    for claim_state in list(renewer.claim_states.values()):
+        (renewer.revoke if claim_state.admitted else renewer.drop)(claim_state, why=WHY)
+    renewer.warnings.write_all()
 
 
 def _watch(session: Session) -> None:
     capabilities = session.engine.capabilities
-    while session.claim_states and not session.renewer.closing:
+    renewer = session.renewer
+    while session.claim_states and not renewer.closing:
         now, loop_is_over = session.runtime.now(), runtime_of(session).is_over()
         over = [
             one
             for one in list(session.claim_states.values())
             if one.is_over(now) or now >= one.hold_until or (loop_is_over and (capabilities.tied or not one.admitted))
         ]
-        _lose(session, over)
+        for claim_state in over:
+            renewer.lose(claim_state, WHY)
+        renewer.warnings.write_all()
         if over and capabilities.scope == "fleet":  # a claim that lives on a connection may never expire
             with contextlib.suppress(HoldfastError):
                 last_release.leave(session.engine, over)
                 for claim_state in over:
-                    session.renewer.confirm_release(claim_state)
+                    renewer.confirm_release(claim_state)
         time.sleep(POLL_S)
     _watched.discard(session)
-
-
-def _lose(session: Session, claim_states: list[ClaimState]) -> None:
-    renewer = session.renewer
-    for claim_state in claim_states:
-        renewer.lose(claim_state, WHY)
-    renewer.warnings.write_all()

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
+from types import MethodType
 from typing import Any, NoReturn, Protocol, TypeVar, cast
 
 from .._runtime.interface import Runtime
+from ..core.blocks import BlockExit
+from ..core.claim_state import lost_message
 from ..core.locks.lease import LeaseBase
-from ..core.session import Session, lost_message
-from ..errors import LeaseLost, Misuse
+from ..core.session import Session
+from ..errors import HoldfastError, LeaseLost, Misuse
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -28,6 +32,9 @@ class BlockCanceller(Protocol):
 
 class TaskRuntime(Runtime, Protocol):
     """The runtime of one asyncio event loop or one ``trio.run``."""
+
+    on_cancelled: Callable[[object], object]
+    """Is given the coroutine of a background task that other code has cancelled, or None if that ends the link."""
 
     @property
     def block_canceller(self) -> Callable[[], BlockCanceller]: ...
@@ -65,9 +72,44 @@ def check_function(function: F) -> F:
     return function
 
 
-def sure_exit(method: F) -> F:
-    """Return ``method``. A cancellation comes only where a task waits, so it cannot skip an ``__aexit__``."""
-    return method
+def block_exit(method: F) -> F:
+    """Decorate an ``__aexit__``, so that it knows its block. A cancellation cannot skip it."""
+    return cast(F, BlockExit.of(method, is_guarded=False))
+
+
+def begins_at_call(begin: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[[F], F]:
+    """Decorate an async method, so that a call runs ``begin`` in the calling task, whichever task awaits the rest."""
+
+    def decorate(method: F) -> F:
+        begun = _BegunAtCall(method)
+        begun.begin = begin
+        return cast(F, functools.update_wrapper(begun, method))
+
+    return decorate
+
+
+class _BegunAtCall(functools.partial[Any]):
+    """An async method with another beginning. As a `partial` of it, it is a coroutine function to `inspect` too."""
+
+    begin: Callable[..., Coroutine[Any, Any, Any]]
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        try:
+            return self.begin(*args, **kwargs)
+        except HoldfastError as error:
+            return _raise(error)
+
+    def __get__(self, instance: object, _: object = None) -> Any:
+        return self.func if instance is None else MethodType(self, instance)
+
+
+async def release_if_any(lease: Any) -> None:
+    if lease is not None:
+        await lease.release()
+
+
+async def _raise(error: Exception) -> NoReturn:
+    raise error
 
 
 class AsyncLeaseBase(LeaseBase):
@@ -79,7 +121,7 @@ class AsyncLeaseBase(LeaseBase):
 
     def _cancel_task_on_lost(self) -> None:
         """Cancel the running task if the lease is lost during its ``async with`` block."""
-        if getattr(self, "_canceller", None) is None:  # a reentrant lock calls this once for each nested block
+        if getattr(self, "_canceller", None) is None:  # a block of the lease may be inside that of its lock
             self._canceller = canceller = runtime_of(self._session).block_canceller()
             self.on_lost(canceller.fire)
 
@@ -89,10 +131,12 @@ class AsyncLeaseBase(LeaseBase):
         if canceller is None:
             return False
         self._canceller = None
+        with contextlib.suppress(ValueError):  # a reentrant lock's claim outlasts its inner blocks
+            self._claim_state.on_lost.remove(canceller.fire)
         return canceller.disarm(error)
 
-    async def _end_cancelled(self, block: AbstractAsyncContextManager[Any], error: BaseException | None) -> NoReturn:
-        """Leave ``block``, which this lease's loss has cancelled but which does not release it. Raise `LeaseLost`."""
+    async def _end_cancelled(self, leaving: Awaitable[None], error: BaseException | None) -> NoReturn:
+        """Await the end of a block that this lease's loss has cancelled, and raise `LeaseLost` from ``error``."""
         with contextlib.suppress(LeaseLost, Misuse):
-            await block.__aexit__(type(error) if error else None, error, None)
+            await leaving
         raise LeaseLost(lost_message(self._claim_state)) from error

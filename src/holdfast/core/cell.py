@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from ..contract import Capabilities, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, Unsupported
 from ..model import NEVER_S, CellReply, CellSnapshot, Change, Fence, check_name
-from .claim_state import ClaimState
-from .session import Session, lost_message
+from .claim_state import ClaimState, lost_message
+from .session import Session
 
 
 class CellOpening:
@@ -29,6 +29,9 @@ class CellOpening:
         # The request and the value of a write that has not been answered.
         self.pending: tuple[Request[CellReply], bytes | None] | None = None
         self.unknown = False  # the write in ``pending`` may have been executed, although no reply came
+
+    def unanswered(self) -> None:
+        self.unknown = True
 
 
 def check_cell(engine: Capabilities, name: str) -> str:
@@ -62,8 +65,7 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
         )
     if claim_state.ended:
         raise LeaseLost(lost_message(claim_state))
-    claim_state.openings += 1
-    fence = Fence(claim_state.turnstile.address, claim_state.token, claim_state.claim.id, claim_state.openings)
+    fence = Fence(claim_state.turnstile.address, claim_state.token, claim_state.claim.id, claim_state.open_cell())
     reply = await session.call(session.engine.open(cell, fence), give_up_at)
     if reply.foreign:
         raise Misuse(

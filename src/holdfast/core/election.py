@@ -19,14 +19,14 @@ from . import cell as cells
 from . import changes
 from .cell import CellOpening
 from .changes import ChangeStep, FailoverChange
-from .claim_state import ClaimState
+from .claim_state import ClaimState, lost_message
 from .groups.watch import Watch
 from .hand_over_requests import should_step_aside
 from .leadership_record import RESIGNED, LeadershipRecord, first_record
 from .locks import lease as leases
 from .locks.lease import LeaseBase
 from .locks.options import QUEUE, check_payload, deadline, ttl_of
-from .session import Session, lost_message
+from .session import Session
 
 OnUnsure = Literal["stop", "keep_until_deadline"]
 
@@ -197,9 +197,8 @@ class Candidacy:
 def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimState:
     """Return the state of a new candidate's claim. Nothing is sent yet."""
     check_payload(payload)
-    claim_state = session.new_claim_state(rules.turnstile, 1, rules.ttl_s, payload=payload)
-    claim_state.ends_when_unsure = rules.on_unsure == "stop"
-    return claim_state
+    stops = rules.on_unsure == "stop"
+    return session.new_claim_state(rules.turnstile, 1, rules.ttl_s, payload=payload, ends_when_unsure=stops)
 
 
 async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
@@ -30,9 +31,8 @@ LISTENS_AT_ONCE = 8
 
 
 class OutcomeTracker(Protocol):
-    """An object whose ``unknown`` flag is set when a request got no reply, and so may or may not have been executed."""
-
-    unknown: bool
+    def unanswered(self) -> None:
+        """Learn that a request got no reply, and so may or may not have been executed."""
 
 
 class EngineClient:
@@ -43,11 +43,17 @@ class EngineClient:
         self.runtime = runtime
         self.patience_s = patience_s
         self.renewer = Renewer(engine, runtime, patience_s=patience_s)
+        self.renewer.session = weakref.ref(self)
         self.claim_states = self.renewer.claim_states
         self.mutex = runtime.mutex()
         # The mailboxes that watch each turnstile, by its address. Hold `mutex` to change this.
         self.watchers: dict[str, dict[int, Mailbox]] = {}
         self.listening = False  # whether this client has subscribed to signals
+        # The link's thread must not keep a client alive that the program has dropped.
+        self._receivers = (
+            partial(_receive, weakref.ref(self), "deliver"),
+            partial(_receive, weakref.ref(self), "resync"),
+        )
         self._first_listens = Pacer(runtime, patience_s, LISTENS_AT_ONCE)
         # In a forked child, this says why the parent's leases cannot be used. In any other process it is empty.
         self.abandoned = ""
@@ -86,46 +92,27 @@ class EngineClient:
         """Call ``attempt(timeout_s)`` until it succeeds, and return the result.
 
         Raises `Unavailable`, which names ``operation``, after ``patience_s`` or at ``give_up_at``. If any attempt gets
-        no reply, ``tracker.unknown`` is set.
+        no reply, ``tracker`` is told.
         """
         started = self.runtime.now()
-        try:
-            # If the connection is dead, half of the time is left for a retry on a new one.
-            return await attempt(max(min(self.patience_s, give_up_at - started) / 2, LEAST_TRY_S))
-        except (OutcomeUnknown, Unavailable) as error:
-            return await self._try_again(operation, attempt, started, give_up_at, tracker, error)
-
-    async def _try_again(
-        self,
-        operation: str,
-        attempt: Callable[[float], Awaitable[T]],
-        started: float,
-        give_up_at: float,
-        tracker: OutcomeTracker | None,
-        error: Exception,
-    ) -> T:
-        """Go on as `retry` does after a first attempt, made at ``started``, has failed. The pauses grow."""
+        left_s, attempts = min(self.patience_s, give_up_at - started), 1
         give_up_at = min(started + self.patience_s, give_up_at)
-        attempts = 1
         while True:
-            if tracker is not None and isinstance(error, OutcomeUnknown):
-                tracker.unknown = True
-            raise_interruption(error)
-            self.refuse_closed()
-            now = self.runtime.now()
-            if now >= give_up_at:
-                engine = self.engine.capabilities.engine
-                tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
-                raise Unavailable(
-                    f"the {operation} request to {engine} failed (the client {tried}): {error}"
-                ) from error
+            try:
+                # If the connection is dead, half of the time is left for a retry on a new one.
+                return await attempt(max(left_s / 2, LEAST_TRY_S))
+            except (OutcomeUnknown, Unavailable) as error:
+                if tracker is not None and isinstance(error, OutcomeUnknown):
+                    tracker.unanswered()
+                raise_interruption(error)
+                self.refuse_closed()
+                if (now := self.runtime.now()) >= give_up_at:
+                    tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
+                    failed = f"the {operation} request to {self.engine.capabilities.engine} failed"
+                    raise Unavailable(f"{failed} (the client {tried}): {error}") from error
             pause_s = min(1.0, 0.01 * 2**attempts) * (0.5 + self.runtime.random() / 2)
             await self.runtime.sleep(min(pause_s, give_up_at - now))
-            attempts += 1
-            try:
-                return await attempt(max((give_up_at - self.runtime.now()) / 2, LEAST_TRY_S))
-            except (OutcomeUnknown, Unavailable) as failure:
-                error = failure
+            left_s, attempts = give_up_at - self.runtime.now(), attempts + 1
 
     async def call_many(self, requests: Sequence[Request[T]], give_up_at: float = NEVER_S) -> list[T]:
         """Send requests in batches, and return the replies in order. A failed one is retried alone, and may raise."""
@@ -164,7 +151,7 @@ class EngineClient:
         return new
 
     def _listen(self, give_up_at: float) -> Coroutine[Any, Any, bool]:
-        return self.retry("signals", partial(self.runtime.listen, self.deliver, self.resync), give_up_at)
+        return self.retry("signals", partial(self.runtime.listen, *self._receivers), give_up_at)
 
     async def watch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
         """Post to ``mailbox`` whenever a claim enters or leaves ``turnstile``, which must have ``announces`` set.
@@ -205,16 +192,15 @@ class EngineClient:
             for mailbox in list(self.watchers.get(signal.key, {}).values()):
                 mailbox.post(signal)
         elif claim_state := self.claim_states.get(signal.key):
+            renewer, now = self.renewer, self.runtime.now
             if signal.kind == model.WANTED:
-                self.renewer.mark_wanted(claim_state)
+                renewer.carry_out(claim_state, claim_state.is_wanted())
             elif signal.kind == model.UNSURE:
-                self.renewer.mark_unsure(claim_state, "the connection broke")
-                claim_state.due = self.runtime.now()
-                self.renewer.reschedule(claim_state)
+                renewer.handle_failure(claim_state, "the connection broke", again_at=now(), sent=None)
             elif signal.kind == model.CHECK:
-                self.renewer.check_now(claim_state)
+                renewer.carry_out(claim_state, claim_state.check(now()))
             elif signal.kind == model.GONE:
-                self.renewer.mark_gone(claim_state)
+                renewer.carry_out(claim_state, claim_state.gone(now()))
             else:
                 claim_state.mailbox.post(signal)
 
@@ -224,3 +210,8 @@ class EngineClient:
         for address, mailboxes in list(self.watchers.items()):
             for mailbox in list(mailboxes.values()):
                 mailbox.post(Signal(model.CHANGED, address))
+
+
+def _receive(known: weakref.ref[EngineClient], method: str, *args: object) -> None:
+    if (client := known()) is not None:
+        getattr(client, method)(*args)

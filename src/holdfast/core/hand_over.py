@@ -58,11 +58,12 @@ def call_on_request(session: Session, claim_state: ClaimState, callback: Callabl
 class _WatchEnder:
     """A listener that ends ``watch`` when a lease ends."""
 
-    def __init__(self, watch: Watch[Any]) -> None:
-        self._watch = watch
+    def __init__(self, watch: Watch[Any], claim_state: ClaimState) -> None:
+        self._watch, self._claim_state = watch, claim_state
 
     def post(self, signal: Signal) -> None:
-        self._watch.end()
+        if self._claim_state.ended:
+            self._watch.end()
 
 
 async def _wait_for_request(
@@ -75,8 +76,8 @@ async def _wait_for_request(
         return None, NEVER_S
 
     watch = Watch(session, turnstile, read)
-    ender = _WatchEnder(watch)
-    claim_state.end_mailboxes.append(ender)
+    ender = _WatchEnder(watch, claim_state)
+    claim_state.watchers.append(ender)
     try:
         while not (claim_state.ended or watch.has_ended or session.renewer.closing):
             try:
@@ -95,7 +96,7 @@ async def _wait_for_request(
                 return
     finally:
         with contextlib.suppress(ValueError):
-            claim_state.end_mailboxes.remove(ender)
+            claim_state.watchers.remove(ender)
         await watch.stop()
 
 

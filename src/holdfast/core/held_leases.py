@@ -1,257 +1,331 @@
-"""Records which locks each thread or task has acquired, and decides which of them are the running code's.
+"""Records a client's acquisitions, and decides which of them are the running work's.
 
-A lease belongs to whoever has it, so these records prove little. They serve three questions: which lease
-`Lock.release` means, which one a reentrant lock may use again, and whether a wait would certainly never end.
-
-A lock taken with `acquire` stays held until it is released or lost, or until its client is closed. Neither garbage
-collection of its lease object nor the end of its thread or task releases it.
+A lease belongs to whoever has it, so these records prove little. They serve three questions: which acquisition
+`Lock.release` undoes, which one a reentrant lock may share, and whether a wait would certainly never end.
 """
 
 from __future__ import annotations
 
-import weakref
-from collections.abc import Callable
-from inspect import CO_COROUTINE
+import contextlib
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from typing import Any
 
-from .._runtime.interface import Runtime
-from . import statements
-from .lease_holder import Acquisition, LeaseHolder
-from .origins import Origin
-from .statements import GENERATOR, Place, WithStatement, frame_at
+from .. import model
+from .._runtime.strands import Strand
+from .._util import forks
+from .._util.messages import get_logger
+from ..errors import LeaseLost, Misuse
+from ..model import NEVER_S, Signal
+from . import call_stack, work
+from .blocks import Block
+from .call_stack import Origin
+from .claim_state import lost_message
+
+log = get_logger("holdfast.session")
+
+REMEMBERED = 1024
+"""How many lost leases a client remembers, and as many released ones, so that a late `Lock.release` finds its own."""
 
 
-class OwnerLifetime:
-    """An object that notices the end of the thread or task that created it."""
+@dataclass(eq=False, slots=True, weakref_slot=True)
+class Acquisition:
+    """One successful acquire of a lock."""
 
-    __slots__ = ("_holder",)
+    held: HeldLeases
+    key: str
+    lease: Any
+    """None once the lease has ended, unless a block is still open."""
+    share: int
+    shares: Sequence[int]
+    """See `LeaseBase._shares`. This acquisition is released once its ``share`` is not among them."""
+    block: Block | None
+    strand: Strand
+    asker: Strand
+    """Who has called ``acquire()``, and may have let another task await it."""
+    origin: Origin | None
+    is_given_back: bool = False
+    """Whether a call of ``release()`` has been settled on this."""
+    is_passed_on: bool = False
+    """Whether a ``with`` block has begun on the lease."""
+    loss: str = ""
+    _wanted_at: float = 0.0
 
-    def __init__(self, holder: LeaseHolder) -> None:
-        self._holder = holder
+    @property
+    def is_held(self) -> bool:
+        """Whether the lease is neither lost, nor released, nor about to be released in the background."""
+        return self.lease is not None and self.share in self.shares and self.lease.is_held and not self.lease._is_ending
 
-    def __del__(self) -> None:
-        self._holder.leave()
+    @property
+    def awaits_release(self) -> bool:
+        """Whether a release may still be meant for this. A holder need not know that its lease is lost."""
+        return (self.lease is not None or bool(self.loss)) and self.share in self.shares and not self.is_given_back
+
+    @property
+    def is_in_statement(self) -> bool:
+        return self.block is not None and self.block.is_statement and self.block.entry is not None
+
+    @property
+    def is_entry(self) -> bool:
+        """Whether the end of a block undoes this."""
+        return self.block is not None and self.block.entry is self
+
+    def post(self, signal: Signal) -> None:
+        """Follow a lease that no block will end, since nobody may ever call `Lock.release` for it."""
+        if (lease := self.lease) is None:
+            return
+        if lease._claim_state.ended:
+            self.held.remember(self, lease)
+        elif signal.kind == model.WANTED and not self.is_passed_on and self.strand.has_ended():
+            self._warn_if_left_behind(lease)
+
+    def _warn_if_left_behind(self, lease: Any) -> None:
+        now = lease._session.runtime.now()
+        self._wanted_at = self._wanted_at or now
+        if now >= self._wanted_at + lease._claim_state.claim.ttl_s and self.asker.has_ended():
+            self._wanted_at = NEVER_S
+            log.warning(
+                "others wait for %s, but the thread or task that acquired it has ended: unless it has passed its lease "
+                "on, call the lock's release() from any thread or task of this process",
+                lease._claim_state.turnstile.address,
+            )
 
 
 class HeldLeases:
-    """A client's record of which thread or task holds which locks, by their `LockSpec.key`."""
+    """The acquisitions of one client. It ``blocks`` if a wait stops the whole thread, with all its tasks."""
 
-    def __init__(self, runtime: Runtime) -> None:
-        self._local_values = runtime.local_values
-        self._mutex = runtime.mutex()
-        self._everyone: set[LeaseHolder] = set()
-        self._inherited: list[LeaseHolder] = []
-        # Only a runtime of threads has this function.
-        self._is_only_thread: Callable[[], bool] | None = getattr(runtime, "is_only_thread", None)
-        # The acquisitions whose `with` statement is in a generator, which any thread or task may resume.
-        self.in_generators: dict[str, list[Acquisition]] = {}
+    def __init__(
+        self, strand: Callable[[], Strand], mutex: Callable[[], AbstractContextManager[object]], *, blocks: bool
+    ) -> None:
+        self.strand, self._new_mutex, self._blocks = strand, mutex, blocks
+        self._mutex = mutex()
+        self.by_key: dict[str, dict[Strand, list[Acquisition]]] = {}
+        """By `LockSpec.key` and by who has acquired them, the oldest first."""
+        self._movable: dict[Acquisition, None] = {}  # see `Origin.may_move`
+        self._lost, self._released = deque[Acquisition](), deque[Acquisition]()
 
-    def own(self) -> LeaseHolder:
-        """Return the locks that the running thread or task holds."""
-        local_values = self._local_values()
-        holder: LeaseHolder | None = local_values.get(LeaseHolder)
-        if holder is None:
-            holder = LeaseHolder(self._mutex, self._everyone)
-            if hasattr(local_values, "has_ended"):
-                holder.local_values = weakref.ref(local_values)
-            local_values[OwnerLifetime] = OwnerLifetime(holder)
-            local_values[LeaseHolder] = holder
-        return holder
+    def after_fork(self) -> None:
+        self._mutex = self._new_mutex()  # another thread may have had the old one
 
-    def top(self, key: str) -> Any:
-        """Return the lease with which the current thread or task holds the lock ``key``, or None. If it has
-        several, return the newest.
+    # -- Keeping the records
+
+    def push(
+        self, key: str, lease: Any, block: Block | None = None, manager: Any = None, *, traced: bool = False
+    ) -> Acquisition:
+        """Record that the running work holds ``lease``, within ``block``. That block ends it if it is ``manager``'s.
+
+        A reentrant lock is ``traced``, to keep out other jobs and generators of the same thread.
         """
-        found = self.own().top(key)
-        return found and found.lease
+        strand, shares = self.strand(), getattr(lease, "_shares", (id(lease),))
+        origin = Origin(is_statement=block is not None and block.is_statement) if traced else None
+        new = Acquisition(self, key, lease, id(lease), shares, block, strand, strand, origin)
+        work.own(new)
+        if block is not None and manager is not None:
+            block.begin(manager, new)
+        self._add(new)
+        if manager is None and hasattr(lease, "_claim_state"):  # a pair of locks has none
+            lease._claim_state.watchers.append(new)
+            if lease._claim_state.ended:  # before it was watched
+                self.remember(new, lease)
+        return new
 
-    def any_held(self) -> bool:
-        """Return whether the running code may hold any lock."""
-        holder = self._local_values().get(LeaseHolder)
-        return bool(self.in_generators or (holder is not None and holder.held))
+    def _add(self, new: Acquisition) -> None:
+        by_key, key, strand = self.by_key, new.key, new.strand
+        if key in by_key:
+            for old in self._of(key, strand):
+                if old.lease is None and not old.awaits_release:
+                    self._remove(old)
+        first = {strand: [new]}
+        with self._mutex:
+            # A signal handler passes the mutex. But it runs only at a call or a loop, and these lines have none.
+            if key not in by_key:
+                by_key[key] = first
+            elif strand not in by_key[key]:
+                by_key[key][strand] = first[strand]
+            else:
+                by_key[key][strand] += first[strand]
+        if new.origin is not None and new.origin.may_move:
+            self._movable[new] = None
+
+    def _remove(self, old: Acquisition) -> bool:
+        """Forget an acquisition, and return whether it was known. Of two releases at once, only one gets True."""
+        by_key, key, strand = self.by_key, old.key, old.strand
+        self._movable.pop(old, None)
+        old.origin = None
+        try:
+            by_key[key][strand].remove(old)
+        except (KeyError, ValueError):
+            return False
+        with self._mutex:  # as in `_add`
+            if key in by_key and strand in by_key[key] and not by_key[key][strand]:
+                del by_key[key][strand]
+                if not by_key[key]:
+                    del by_key[key]
+        return True
+
+    def remember(self, over: Acquisition, lease: Any) -> None:
+        """Keep of an acquisition only how its lease has ended."""
+        claim_state = lease._claim_state
+        over.loss = lost_message(claim_state) if claim_state.ended == "lost" else ""
+        over.lease = over.origin = None
+        with contextlib.suppress(ValueError):
+            claim_state.watchers.remove(over)
+        if over.block is not None or over.is_given_back:
+            self._remove(over)
+            return
+        remembered = self._lost if over.loss else self._released
+        remembered.append(over)
+        if len(remembered) > REMEMBERED:
+            self._remove(remembered.popleft())
+
+    def forget(self, key: str, is_meant: Callable[[Any], bool]) -> None:
+        """Forget those acquisitions of the running thread or task whose lease ``is_meant``."""
+        for one in self._of(key, self.strand()):
+            if is_meant(one.lease):
+                self._remove(one)
+
+    def enter(self, lease: Any, block: Block) -> None:
+        """Record that a ``with`` block begins on ``lease``, which from now on is that block's."""
+        lease._note_user()
+        earlier = [one for one in [*lease._claim_state.watchers] if type(one) is Acquisition and one.lease is lease]
+        for one in earlier:
+            one.is_passed_on = True
+        if earlier:
+            self.push(earlier[-1].key, lease, block, traced=earlier[-1].origin is not None)
+
+    def _of(self, key: str, strand: Strand) -> list[Acquisition]:
+        return [*self.by_key.get(key, {}).get(strand, ())]
+
+    def _all(self, key: str) -> list[Acquisition]:
+        return [one for some in [*self.by_key.get(key, {}).values()] for one in [*some]]
+
+    def _near(self, key: str) -> list[Acquisition]:
+        """Return the acquisitions that may be the running work's, the oldest first."""
+        strand = self.strand()
+        moved = [one for one in [*self._movable] if one.key == key and one.strand is not strand]
+        # A thread that has a lock, and runs an event loop under it, stands still meanwhile.
+        outer = self._of(key, strand.thread) if self._blocks and strand.thread is not strand else ()
+        return [*filter(_encloses_caller, moved), *outer, *self._of(key, strand)]
 
     def leases(self, key: str) -> list[Any]:
         """Return the leases that the running thread or task has acquired, and that are still held by whoever."""
-        return [one.lease for one in self.own().held.get(key, ()) if one.is_held]
+        return [one.lease for one in self._of(key, self.strand()) if one.is_held]
 
-    def callers_lease(self, key: str) -> Any:
-        """Return the held lease of the work that is running, which a reentrant lock may use again, or None."""
-        for one in reversed(self._candidates(key)):
-            if one.is_held and self._is_callers(one):
+    # -- Which acquisition a release undoes
+
+    def settle(self, key: str, name: str) -> Any:
+        """Return the lease that a call of ``release()`` means, or None if that is released. Messages use ``name``.
+
+        Raises `LeaseLost` if it is lost, and `Misuse` if there is none, or if it is not known which one is meant.
+        """
+        forks.check()
+        while True:
+            meant = self._meant(key, name)
+            lease, meant.is_given_back = meant.lease, True
+            if meant.is_entry or self._remove(meant):
+                break
+        if lease is None and meant.loss:
+            raise LeaseLost(meant.loss)
+        if not meant.is_entry and hasattr(lease, "_claim_state"):
+            self.remember(meant, lease)  # so that a release which never runs leaves the lease to the collector
+        return lease
+
+    def _meant(self, key: str, name: str) -> Acquisition:
+        strand = self.strand()
+        own = [one for one in self._of(key, strand) if not one.is_given_back]
+        owed = [one for one in own if one.awaits_release]
+        if mine := (owed if len(owed) == 1 else [*filter(work.owns, owed)]):
+            return mine[-1]
+        owed = [one for one in self._all(key) if one.awaits_release]
+        # It may have let another task await its `acquire()`. Or else this is its second release, which does nothing.
+        if mine := [one for one in owed if one.asker is strand and one.strand.has_ended()] or [*filter(work.owns, own)]:
+            return mine[-1]
+        # The caller has acquired none. So it must be clear that it can mean only one, and nobody may be using that.
+        others = [one for one in owed if not one.is_in_statement and not one.is_passed_on]
+        here = (strand, strand.thread) if self._blocks else ()
+        free = [one for one in others if one.strand in here or (one.strand.has_ended() and one.asker.has_ended())]
+        if len(others) == 1 and free:
+            return free[0]
+        if not free:
+            raise Misuse(
+                f"this thread or task does not hold {name}; to release a lock that another thread or task holds, "
+                "call release() on its lease object"
+            )
+        if lost := next((one for one in others if one.loss), None):
+            self._remove(lost)  # this call counts as its release, so that the last of them finds only one
+        raise Misuse(
+            f"this thread or task has not acquired {name}, and release() could mean any of {len(others)} acquisitions; "
+            "call release() on the lease object"
+        )
+
+    def entered_by_hand(self, key: str, manager: object) -> Acquisition:
+        """Return the entry that a call of ``manager.__exit__`` ends, if no statement or `ExitStack` makes the call."""
+        strand = self.strand()
+        entries = [one for one in self._all(key) if one.is_entry and one.block and one.block.manager is manager]
+        by_hand = [one for one in entries if one.block and one.block.exit_call is None]
+        found = [one for one in (*entries, *by_hand) if one.strand is strand][-1:] or by_hand
+        if len(found) != 1 or found[0].block is None:
+            raise Misuse(f"this thread or task is in no `with` block of {manager!r}")
+        entry: Acquisition = found[0].block.end()
+        return entry
+
+    def end_block(self, entry: Acquisition, name: str) -> Any:
+        """Return the lease that the end of a block has to release. It is safe to repeat this."""
+        if entry.is_given_back:
+            # The block has released its lock by hand. If it has acquired the lock again, it ends that acquisition.
+            own = self._of(entry.key, entry.strand)
+            later = own[own.index(entry) + 1 :] if entry in own else []
+            again = next((one for one in reversed(later) if one.block is None and one.awaits_release), None)
+            self._remove(entry)
+            if again is None:
+                raise Misuse(f"this thread or task does not hold {name}: its `with` block has released it already")
+            entry.lease, entry.is_given_back, again.is_given_back = again.lease, again.lease is None, True
+            self._remove(again)
+            if entry.lease is None:
+                raise LeaseLost(again.loss)
+        self._remove(entry)
+        return entry.lease
+
+    # -- Who is the running work
+
+    def callers(self, key: str) -> Any:
+        """Return the held lease of the running work, which a reentrant lock may share, or None."""
+        for one in reversed(self._near(key)):
+            # Only the innermost holder lets more work in. So of the tasks of a thread, one is inside at a time.
+            if one.is_held and one.shares[-1:] == [one.share] and not one.is_passed_on and self._is_callers(one):
                 return one.lease
         return None
 
-    def stuck_leases(self, key: str, *, for_ever: bool) -> list[Any]:
-        """Return the held leases that certainly will not be released while the running code waits.
-
-        ``for_ever`` says that the wait has no timeout.
-        """
-        candidates = self._candidates(key)
-        # Without another thread, nobody can have been given a lease.
-        is_alone = bool(candidates) and for_ever and self._is_only_thread is not None and self._is_only_thread()
-        stuck = {one.lease: None for one in candidates if one.is_held and (is_alone or self._waits_for_caller(one))}
-        return list(stuck)
-
-    def _candidates(self, key: str) -> list[Acquisition]:
-        own = self.own()
-        resumed = [
-            one
-            for one in tuple(self.in_generators.get(key, ()))
-            if one.holder is not own and one.origin is not None and one.origin.encloses_caller()
-        ]
-        return [*resumed, *own.held.get(key, ())]
-
     def _is_callers(self, one: Acquisition) -> bool:
-        return (origin := one.origin) is not None and (self._is_only_thread is None or origin.is_callers())
-
-    def _waits_for_caller(self, one: Acquisition) -> bool:
-        if (origin := one.origin) is None or not origin.places:
+        if _encloses_caller(one):
+            return True
+        if not work.owns(one):
             return False
-        # A coroutine cannot go on while its event loop's thread is blocked.
-        stands_still = self._is_only_thread is not None and origin.places[-1][1].co_flags & CO_COROUTINE
-        return bool(stands_still) or origin.encloses_caller()
+        if not self._blocks:
+            return True
+        if (origin := one.origin) is not None:
+            return not origin.seems_other_work()
+        return one.is_in_statement or not call_stack.is_in_job()
 
-    def push(self, key: str, lease: Any, block: object = None, own: LeaseHolder | None = None) -> Acquisition:
-        """Record that the running thread or task has acquired the lock ``key``, and holds it with ``lease``.
+    def stuck(self, key: str, *, for_ever: bool) -> list[Acquisition]:
+        """Return the acquisitions that will not be released while the running code waits, perhaps ``for_ever``."""
+        near = [one for one in self._near(key) if one.is_held]
+        stuck = [one for one in near if one.is_in_statement and self._is_callers(one)]
+        if self._blocks and (strand := self.strand()).thread.has_tasks:  # which all stand still in a wait
+            near += (tasks := [one for one in self._all(key) if one.strand.thread is strand.thread and one.is_held])
+            stuck += [one for one in tasks if one.is_in_statement and one.strand not in (strand, strand.thread)]
+        # Without another thread, nobody can have been given a lease.
+        if near and for_ever and self._blocks and call_stack.is_only_thread():
+            stuck = near
+        return [*{id(one.shares): one for one in stuck}.values()]
 
-        ``block`` is the object of the ``with`` statement, if there is one. ``own`` saves a call of `own`.
-        """
-        own = own or self.own()
-        if own.ended:
-            own.ended.pop(key, None)
-        new = Acquisition(own, key, lease, block)
-        if block is not None:
-            # For speed, look first for the usual case: a plain function has called `__enter__`, and that our caller.
-            statement = statements.opening.pop(id(frame := frame_at(2).f_back), None)
-            if statement is not None and frame is not None and key not in own.held and statement.is_plain:
-                statement.acquisition, new.origin = new, Origin([(id(frame), frame.f_code)])
-                own.held[key] = [new]
-                return new
-            places = statements.entering(frame)
-            statement = statement or (statements.opening.pop(places[0][0], None) if places else None)
-            if statement is not None:
-                statement.acquisition = new
-            own.add(key, new)
-            self._place(new, places, statement)
-            return new
-        own.add(key, new)
-        self._place(new, [], None)
-        # Unlike that of a block, this record goes when the lease ends. A pair of locks reports no end.
-        if hasattr(lease, "_claim_state"):
-            lease._claim_state.end_mailboxes.append(new)
-            if lease._claim_state.ended:
-                own.forget(new)
-        return new
+    def may_have_moved(self, stuck: list[Acquisition]) -> bool:
+        """Return whether a block is in a generator that an earlier job has left to another thread. This is slow."""
+        calls = [one.block.exit_call() for one in stuck if one.block and one.block.exit_call]
+        return self._blocks and call_stack.is_in_job() and any(map(call_stack.is_suspended, calls))
 
-    def _place(self, one: Acquisition, places: list[Place], statement: WithStatement | None) -> None:
-        origin = Origin(places)
-        if self._is_only_thread is not None and not (statement is not None and statement.is_plain):
-            origin.mark()
-            # Only a `with` statement proves that its generator has not ended while the lock is held.
-            if places and (generators := statements.generators()) and generators[0] in places:
-                origin.generators = generators
-        one.origin = origin
-        if places and places[0][1].co_flags & GENERATOR:
-            with self._mutex:
-                if one.listed_in is None and one.is_open:
-                    self.in_generators.setdefault(one.key, []).append(one)
-                    one.listed_in = self.in_generators
 
-    def include(self, key: str, outer: Acquisition) -> None:
-        """Let the newest acquisition of the lock ``key`` belong to the same block as ``outer``."""
-        if (inner := self.own().top(key)) is not None:
-            inner.origin = outer.origin
-
-    def enter(self, lease: Any) -> None:
-        """Record that a ``with`` statement enters ``lease``. From now on, the lease is that block's."""
-        places = statements.entering(frame_at(2))
-        statement = statements.opening.pop(places[0][0], None) if places else None
-        records = [one for one in tuple(lease._claim_state.end_mailboxes) if type(one) is Acquisition]
-        records = [one for one in records if one.lease is lease]
-        if not records:
-            return
-        own = self.own()
-        for one in records:
-            if one.holder is not own:
-                one.origin = None
-        if records[-1].holder is not own:
-            self.push(records[-1].key, lease)
-            records = [one for one in own.held.get(records[-1].key, ()) if one.lease is lease]
-        if records:
-            self._place(records[-1], places, statement)
-
-    def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Record one release of the lock ``key``. Raises KeyError if there is nothing that the caller may release.
-
-        ``block`` is the object of the ``with`` statement that is ending, or None for a call of ``release()``.
-
-        Return ``(lease, must_release)``. For a reentrant lock, ``must_release`` is true only at the outermost release.
-        """
-        own = self.own()
-        held = own.held.get(key)
-        if held is not None and len(held) == 1 and key not in self.in_generators:
-            only = held[0]
-            if only.block is block is not None and only.lease is not None:
-                # Other threads do not change the entry of a block that is not a generator's, so no mutex is needed.
-                only.owed = only.lease
-                del own.held[key]
-                return only.lease, True
-        if block is None:
-            holder, found = self._to_release(own, key)
-        else:
-            found = self._ending(own, key, block)
-            holder = own if found is None else found.holder
-        others = [one for one in tuple(self.in_generators.get(key, ())) if one.origin is not None]
-        return holder.take_out(key, block, found, [*others, *own.held.get(key, ())])
-
-    def _to_release(self, own: LeaseHolder, key: str) -> tuple[LeaseHolder, Acquisition | None]:
-        """Return the acquisition that a call of ``release()`` undoes, if it is not the holder's newest."""
-        if key in own.held:
-            held = [one for one in reversed(own.held.get(key, ())) if one.lease is not None]
-            return own, next(filter(self._is_callers, held), None) if len(held) > 1 else None
-        if key in own.ended:
-            return own, None
-        # Anybody may release what an ended thread or task has left behind.
-        return next((one for one in list(self._everyone) if one.top(key) and one.has_ended()), own), None
-
-    def _ending(self, own: LeaseHolder, key: str, block: object) -> Acquisition | None:
-        """Return the acquisition of the ``with`` statement of ``block`` that is ending, wherever it began."""
-        if key in self.in_generators:
-            best: tuple[int, Acquisition] | None = None
-            for one in (*own.held.get(key, ()), *self.in_generators.get(key, ())):
-                distance = statements.nearest(one.origin.places[:1]) if one.block is block and one.origin else None
-                if distance is not None and (best is None or distance <= best[0]):
-                    best = distance, one
-            if best is not None:
-                return best[1]
-        for one in reversed(own.held.get(key, ())):
-            # The blocks of a thread's coroutines end in any order.
-            if one.block is block and (one.origin is None or not one.origin.places or one.origin.encloses_caller()):
-                return one
-        return own.top(key, block) or next(filter(None, (one.top(key, block) for one in list(self._everyone))), None)
-
-    def not_released_by(self, key: str, block: object) -> Any:
-        """Return the lease with which the ``with`` statement of ``block`` began, if its end will not release that.
-
-        That is so if it was released by hand, or if an ``acquire()`` still holds it. Return None otherwise, and also
-        if an outer block began with the same lease.
-        """
-        own = self.own()
-        found = self._ending(own, key, block) if key in self.in_generators else own.top(key, block)
-        if found is None or (found.lease is not None and len(found.holder.held[key]) == 1):
-            return None
-        others = [one for one in found.holder.held[key] if one is not found]
-        if any(one.block is not None and one.entered_with is found.entered_with for one in others):
-            return None
-        is_kept = found.lease is None or any(one.lease is found.lease for one in others)
-        return found.entered_with if is_kept else None
-
-    def to_inherit(self) -> list[LeaseHolder]:
-        """Return the records that a forked child needs to exit the ``with`` blocks that were open during the fork."""
-        return [self.own(), *self._inherited]
-
-    def inherit(self, holders: list[LeaseHolder]) -> None:
-        """Take over the result of the parent's `to_inherit`. The parent still owns the leases."""
-        self._inherited = holders
-        for holder in holders:
-            holder.move(self._mutex, self._everyone)
+def _encloses_caller(one: Acquisition) -> bool:
+    return one.is_in_statement and (origin := one.origin) is not None and origin.encloses_caller()

@@ -220,7 +220,7 @@ async def set_mark(session: Session, name: str, keep_s: float, payload: bytes = 
     try:
         await detaching.let_go(session, mark)
     except BaseException as error:
-        await session.undo(mark, 0.0 if isinstance(error, HoldfastError) else CLEANUP_S)
+        await session.undo_after(mark, error)
         raise
     return mark.claim.id
 
@@ -274,7 +274,10 @@ class KeyRun(Run):
         mark = _new_mark(session, DONE + self._name, self._keep_s, payload)
 
         async def write() -> None:
+            nonlocal mark
             # Each attempt uses the same claim and none withdraws it, or one could take another's for the record.
+            if mark.ended == "lost":
+                mark = _new_mark(session, DONE + self._name, self._keep_s, payload)
             if mark.ended != "detached" and (await session.enter(mark, nowait=True)).state is State.ADMITTED:
                 session.mark_held(mark)
                 await detaching.let_go(session, mark)
@@ -282,8 +285,7 @@ class KeyRun(Run):
         try:
             await self._record(write)
         finally:
-            if not mark.ended:
-                session.detach(mark)
+            session.detach(mark)
         if wrong:
             raise Misuse(
                 f"{self._name!r} has run and will not run again, but its result is no JSON of at most {MAX_PAYLOAD} "

@@ -25,7 +25,7 @@ class OwnWaits:
     """What one client knows about waits that its own process may be causing."""
 
     def __init__(self, session: Any) -> None:
-        self._runtime, self._engine, self._held = session.runtime, session.engine, session.held_leases
+        self._runtime, self._engine, self._session = session.runtime, session.engine, session
         self._quiet_until = self._next_search_at = -NEVER_S
         # A client with a clock of its own is a test's or the simulator's, and stands for another process.
         self._earlier = [
@@ -59,9 +59,8 @@ class OwnWaits:
 
     def own_reason(self, turnstile: Turnstile, weight: int) -> str:
         """Return a sentence if the running thread or task has acquired the lock, and the lease is still held."""
-        if not self._held.any_held():
-            return ""
-        if not any(self._held.leases(f"{one} {turnstile.address}") for one in {weight, 1, UNBOUNDED}):
+        held = self._session.held_leases
+        if not held.by_key or not any(held.leases(f"{one} {turnstile.address}") for one in {weight, 1, UNBOUNDED}):
             return ""
         return (
             "this thread or task acquired it earlier, and that lease is still held; unless the lease was passed to "

@@ -106,11 +106,7 @@ async def _keep(session: Session, permit: ClaimState) -> bool:
         await detaching.let_go(session, permit)
     except LeaseLost:
         return False
-    except HoldfastError:
-        # The caller will not make its call, so others can have the permit.
-        await session.undo(permit, 0.0)
-        raise
-    except BaseException:
-        await session.undo(permit)
+    except BaseException as error:
+        await session.undo_after(permit, error)
         raise
     return True

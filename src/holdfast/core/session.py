@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import itertools
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
 from .._runtime.interface import Mailbox, Runtime
+from .._runtime.strands import Strand
 from .._util import forks
 from .._util.messages import get_logger
 from ..contract import Engine
 from ..errors import HoldfastError, LeaseLost, OutcomeUnknown, Unavailable
 from ..hooks.event import Hook, LeaseLife
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
-from .claim_state import ClaimState, confirms, trusted_s
+from .claim_state import RELEASING, ClaimState, lost_message, trusted_s
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases
 from .own_waits import OwnWaits
@@ -33,20 +35,25 @@ class Session(EngineClient):
     sticky_leases: Any
     """The client's `StickyLeases`. The client sets this, and the session does not use it."""
 
+    finalizer: weakref.finalize[Any, Any] | None = None
+    """What the client has set to close this session if it is collected. It keeps the renewer and the link alive."""
+
     def __init__(
         self, engine: Engine, runtime: Runtime, *, patience_s: float, owner: str, hooks: tuple[Hook, ...] = ()
     ) -> None:
         super().__init__(engine, runtime, patience_s)
         self.owner = owner
         self.hooks = hooks
-        self.held_leases = HeldLeases(runtime)
-        self.leaving: set[ClaimState] = set()
-        """The claims whose release is under way. SIGTERM may come before the request is sent."""
+        self.held_leases = HeldLeases(runtime.strand, runtime.mutex, blocks=runtime.blocks)
+        """A client replaces this by its own, which outlasts event loops and forks."""
         self.own_waits = OwnWaits(self)
         self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}
         """What keeps this client's members in their groups, by the group's address and the member's payload."""
         # Engines that tie claims to a connection or session report a loss only by a signal.
-        self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
+        self._listens_first = (capabilities := engine.capabilities).ttl_s is not None or capabilities.tied
+        # Otherwise a claim lives on the client's session, or on a lease that it shares with the client's other claims.
+        self._claims_expire = capabilities.ttl_s is None and (capabilities.renewed_by_any or capabilities.tied)
+        self._steps_mutex = runtime.mutex()
         self.numbers = itertools.count(1)
         # Whether the current thread is the one that reads the engine's replies. It would deadlock if it waited for one,
         # as in a finalizer that releases a lock.
@@ -61,11 +68,24 @@ class Session(EngineClient):
         max_hold_s: float | None = None,
         payload: bytes = b"",
         mailbox: Mailbox | None = None,
+        *,
+        ends_when_unsure: bool = False,
+        claim: Claim | None = None,
     ) -> ClaimState:
-        """Return the state of a new claim. Nothing is sent yet."""
-        runtime = self.runtime
-        claim = Claim(self.new_id(), weight, ttl_s, runtime.inbox, self.owner, payload)
-        claim_state = ClaimState(turnstile, claim, mailbox or runtime.mailbox(), renews=renews, max_hold_s=max_hold_s)
+        """Return the state of a new claim, or of the existing ``claim``. Nothing is sent yet."""
+        runtime, engine = self.runtime, self.engine.capabilities
+        is_anchored = engine.anchors_partitions and turnstile.kind == "partition"
+        claim_state = ClaimState(
+            turnstile,
+            claim or Claim(self.new_id(), weight, ttl_s, runtime.inbox, self.owner, payload),
+            mailbox or runtime.mailbox(),
+            renews=renews,
+            max_hold_s=max_hold_s,
+            ends_when_unsure=ends_when_unsure,
+            engine=engine.engine,
+            expires=self._claims_expire and not is_anchored,
+            mutex=self._steps_mutex,
+        )
         if self.hooks:
             claim_state.life = self.new_life()
         return claim_state
@@ -92,34 +112,36 @@ class Session(EngineClient):
             give_up_at = await self._wait_to_enter(claim_state, give_up_at)
         # After the claim has expired, a delayed request may have made it anew. Entering would not renew that one.
         may_be_older = claim_state.first_sent is None and claim_state.unknown
-        if claim_state.first_sent is None:
-            if claim_state.token and not claim_state.unknown:
-                # The earlier claim has expired. Another client may still be deleting it, and must not hit the new one.
-                self.claim_states.pop(claim_state.claim.id, None)
-                claim_state.claim = claim_state.claim._replace(id=self.new_id())
-            claim_state.first_sent = runtime.now()
-        # The TTL counts from the first attempt, because the engine may have executed that one.
-        sent = claim_state.first_sent
-        claim = claim_state.claim
-        # A signal may arrive before the reply.
-        self.claim_states[claim.id] = claim_state
         answered = False
         try:
-            request = self.engine.enter(claim_state.turnstile, claim, nowait)
+            sent = self._sending(claim_state)
+            request = self.engine.enter(claim_state.turnstile, claim_state.claim, nowait)
             request.give_up_at = give_up_at
             status = await self.retry(request.op, partial(runtime.call, request), give_up_at, claim_state)
             answered = True
         except HoldfastError:
-            if not claim_state.unknown and claim_state.deadline == NEVER_S:
-                # The request certainly had no effect, so no release has to be sent.
-                claim_state.first_sent = None
+            if not claim_state.unknown and claim_state.deadline == NEVER_S:  # the request certainly had no effect
+                renewer.carry_out(claim_state, claim_state.refused())
             raise
         except BaseException:
-            claim_state.unknown = True  # even if the request has arrived, a second copy of it may follow
+            claim_state.unanswered()  # even if the request has arrived, a second copy of it may follow
             raise
         finally:
             renewer.enters.give_back(claim_state, answered)
         return await self._entered(claim_state, sent, status, nowait, give_up_at, may_be_older)
+
+    def _sending(self, claim_state: ClaimState) -> float:
+        """Note an enter before it is sent, since a signal may overtake its reply. Return when its lease begins."""
+        now, former_id = self.runtime.now(), claim_state.claim.id
+        if not (effects := claim_state.sent(now, self.new_id)):
+            self.refuse_closed()
+            raise LeaseLost(lost_message(claim_state))
+        if claim_state.claim.id != former_id:
+            self.claim_states.pop(former_id, None)
+        # The TTL counts from the first attempt, because the engine may have executed that one.
+        first_sent = claim_state.first_sent
+        self.renewer.carry_out(claim_state, effects)
+        return now if first_sent is None else first_sent
 
     async def _prepare(self, give_up_at: float) -> None:
         """Subscribe to signals if the engine needs that before a claim enters. Raises `Misuse` if closed."""
@@ -149,14 +171,10 @@ class Session(EngineClient):
             if renews or claim_state.deadline - self.runtime.now() < claim_state.claim.ttl_s / 3:
                 return await self.renew_one(claim_state, give_up_at)
             return status
-        self.renewer.remove(claim_state)
-        if status.state is State.TOMBSTONED:
-            claim_state.first_sent = None
-            claim_state.claim = claim_state.claim._replace(id=self.new_id())
+        self.renewer.carry_out(claim_state, claim_state.refused(is_gone=status.state is State.TOMBSTONED))
+        if status.state is State.TOMBSTONED and not claim_state.ended:
+            claim_state.describe(claim_state.claim._replace(id=self.new_id()))
             return await self.enter(claim_state, nowait, give_up_at)
-        if not claim_state.unknown:
-            # No earlier attempt is in flight, so no release has to be sent.
-            claim_state.first_sent = None
         return status
 
     async def enter_many(
@@ -169,8 +187,7 @@ class Session(EngineClient):
             self.renewer.enters.give_back(turn, answered=False)
         sent = self.runtime.now()
         for claim_state in claim_states:
-            claim_state.first_sent = sent
-            self.claim_states[claim_state.claim.id] = claim_state
+            self._sending(claim_state)
         requests = [self.engine.enter(claim_state.turnstile, claim_state.claim, nowait) for claim_state in claim_states]
         statuses: list[ClaimStatus] = []
         timeout_s = max(LEAST_TRY_S, min(self.patience_s, (give_up_at - sent) / 2))
@@ -178,10 +195,11 @@ class Session(EngineClient):
             replies = await self.runtime.call_many(requests, timeout_s)
         except BaseException:
             for claim_state in claim_states:
-                claim_state.unknown = True
+                claim_state.unanswered()
             raise
         for claim_state, reply in zip(claim_states, replies, strict=True):
-            claim_state.unknown |= isinstance(reply, Exception) and not isinstance(reply, Unavailable)
+            if isinstance(reply, Exception) and not isinstance(reply, Unavailable):
+                claim_state.unanswered()
         for claim_state, reply in zip(claim_states, replies, strict=True):
             if isinstance(reply, Exception):
                 statuses.append(await self.enter(claim_state, nowait, give_up_at))
@@ -199,7 +217,7 @@ class Session(EngineClient):
 
     async def _renew_now(self, claim_state: ClaimState, give_up_at: float) -> ClaimStatus:
         self.refuse_closed()
-        claim, was_held = claim_state.claim, claim_state.admitted
+        claim = claim_state.claim
         (request,) = self.engine.renew([(claim_state.turnstile, claim)])
         request.give_up_at = give_up_at
 
@@ -212,25 +230,13 @@ class Session(EngineClient):
             return sent, status
 
         sent, status = await self.retry(request.op, attempt, give_up_at)
-        if status.state is State.GONE:
-            claim_state.first_sent = None
-        elif was_held and not confirms(status, claim_state.token):
-            self.renewer.mark_refuted(claim_state)
-            return ClaimStatus(State.GONE)
-        else:
-            self._record(claim_state, sent, status)
-        return status
+        self._record(claim_state, sent, status)
+        return ClaimStatus(State.GONE) if claim_state.ended else status
 
     def _record(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
-        if self.renewer.closing:
-            # The client was closed during the request. The clean-up withdraws only claims that are marked as sent.
-            claim_state.first_sent = sent
+        self.renewer.handle_reply(claim_state, status, sent, is_own=True)
+        if self.renewer.closing:  # the client was closed during the request, so the caller has to withdraw the claim
             self._refuse()
-        self.claim_states[claim_state.claim.id] = claim_state
-        self.renewer.acknowledge(claim_state, sent, status)
-        self.renewer.reschedule(claim_state)
-        if status.wanted and status.state is State.ADMITTED:
-            self.renewer.mark_wanted(claim_state)
         if claim_state.life is not None and status.state is State.WAITING:
             claim_state.report("waiting")
 
@@ -244,26 +250,7 @@ class Session(EngineClient):
 
         A lease with ``max_hold_s`` ends at ``hold_until`` at the latest.
         """
-        claim_state.admitted_at = self.runtime.now()
-        claim_state.admitted = True
-        if claim_state.under_way:
-            self.renewer.promote(claim_state)
-        claim_state.check_at = NEVER_S
-        if not claim_state.renews:
-            claim_state.due = NEVER_S
-        if claim_state.max_hold_s is not None:
-            claim_state.hold_until = min(hold_until, claim_state.admitted_at + claim_state.max_hold_s)
-            self.renewer.reschedule(claim_state)
-        if claim_state.life is not None:
-            claim_state.report("held")
-            if claim_state.wanted:
-                claim_state.report("wanted")
-        if claim_state.renews and self.renewer.helper is not None:
-            self.renewer.helper.add(claim_state)
-        if self.claim_states.get(claim_state.claim.id) is not claim_state and not claim_state.ended:
-            self.renewer.end_as_lost(
-                claim_state, "the lease ended before this client learned that the lock had been granted"
-            )
+        self.renewer.carry_out(claim_state, claim_state.taken(self.runtime.now(), hold_until))
 
     async def release(self, claim_state: ClaimState) -> None:
         """Release a lease. Raises `LeaseLost` if the lease was already lost.
@@ -276,77 +263,60 @@ class Session(EngineClient):
             self.renewer.release_unused(claim_state)
             return
         try:
-            self.leaving.add(claim_state)
-            await self._release(claim_state)
-        except LeaseLost:
-            raise
+            if self._begin_release(claim_state):
+                await self._release(claim_state)
         except BaseException:
-            # After an interrupt, it is unknown whether the engine executed the request.
-            claim_state.unknown = True
-            if claim_state.ended != "lost":
-                self.renewer.end(claim_state, "released")
+            claim_state.unanswered()  # after an interrupt, it is unknown whether the engine executed the request
             await self.undo(claim_state)
             raise
-        finally:
-            self.leaving.discard(claim_state)
+        if claim_state.ended == "lost":
+            raise LeaseLost(lost_message(claim_state))
+
+    def _begin_release(self, claim_state: ClaimState) -> bool:
+        """End a lease, and return whether the caller has to send its leave. Of several callers, only one has to."""
+        effects = claim_state.release(self.runtime.now(), self.patience_s)
+        self.renewer.carry_out(claim_state, effects)
+        return bool(effects) and claim_state.phase is RELEASING
 
     async def _release(self, claim_state: ClaimState) -> None:
-        runtime, renewer = self.runtime, self.renewer
-        now = runtime.now()
-        if not renewer.remove(claim_state):
-            # The lease has already ended, or another thread is ending it.
-            if claim_state.ended == "lost" or (not claim_state.ended and claim_state.is_over(now)):
-                raise LeaseLost(lost_message(claim_state, "it expired"))
-            return
-        if claim_state.is_over(now):
-            renewer.end_as_lost(claim_state, "it expired" if now >= claim_state.deadline else "it was not confirmed")
-            raise LeaseLost(lost_message(claim_state))
-        # The caller has stopped relying on the lease, so it counts as released before the engine is told.
-        claim_state.ended = "released"
         request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
-        request.give_up_at = now + self.patience_s
+        request.give_up_at = give_up_at = claim_state.leave_at
         try:
-            was_there = await runtime.call(request, self.patience_s / 2)
+            was_there = await self.runtime.call(request, self.patience_s / 2)
         except (Unavailable, OutcomeUnknown) as error:
-            claim_state.unknown = was_there = True
-            renewer.warn("release of %s failed, retrying: %s", claim_state.turnstile.address, error)
-            await self._leave(claim_state, min(now + self.patience_s, claim_state.deadline))
+            claim_state.unanswered()
+            self.renewer.warn("release of %s failed, retrying: %s", claim_state.turnstile.address, error)
+            self.renewer.drop(claim_state, CLEANUP_S)
+            await self._leave(claim_state, min(give_up_at, claim_state.deadline))
         else:
-            claim_state.first_sent = None
-        if not was_there:
-            engine = self.engine.capabilities.engine
-            renewer.end_as_lost(claim_state, f"{engine} no longer had a record of the lease when it was released")
-            raise LeaseLost(lost_message(claim_state))
-        renewer.end(claim_state, "released")
+            self.renewer.confirm_release(claim_state, was_there)
 
-    async def release_many(self, claim_states: Sequence[ClaimState]) -> list[ClaimState]:
-        """Release leases in one batch, or else in the background. Return those that the engine no longer had."""
+    async def release_many(self, claim_states: Sequence[ClaimState], *, reports_first: bool = False) -> None:
+        """Release leases in one batch, or else in the background. One that the engine no longer had is lost.
+
+        With ``reports_first``, hooks hear of the releases before the next holder can begin, and none is found lost.
+        """
         forks.check()
-        now = self.runtime.now()
-        due: list[ClaimState] = []
+        renewer, due = self.renewer, list[ClaimState]()
         try:
-            for claim_state in claim_states:
-                if not self.renewer.remove(claim_state):
-                    continue
-                if claim_state.is_over(now):
-                    self.renewer.end_as_lost(claim_state, "it expired")
-                    continue
+            for claim_state in filter(self._begin_release, claim_states):
                 due.append(claim_state)
-                self.renewer.end_and_release(claim_state, now + CLEANUP_S)
+                if reports_first:
+                    renewer.drop(claim_state, CLEANUP_S)
             requests = [self.engine.leave(one.turnstile, one.claim.id, one.needs_tombstone) for one in due]
             replies = await self.runtime.call_many(requests, self.patience_s / 2) if due else []
-        except BaseException:
-            for claim_state in due:
-                claim_state.unknown = True
-                self.renewer.release_later(claim_state, now)
-            raise
-        for claim_state, reply in zip(due, replies, strict=True):
-            if isinstance(reply, Exception):
-                claim_state.unknown = True
-                self.renewer.release_later(claim_state, now)
-            else:
-                self.renewer.confirm_release(claim_state)
-        return [claim_state for claim_state, reply in zip(due, replies, strict=True) if not reply]
+            for claim_state, reply in zip(due, replies, strict=True):
+                if not isinstance(reply, Exception):
+                    renewer.confirm_release(claim_state, reply)
+        finally:
+            with ExitStack() as each:  # an interrupt in the hook of one lease must not keep the others
+                for claim_state in (one for one in claim_states if one.owes_leave):
+                    claim_state.unanswered()
+                    each.callback(renewer.drop, claim_state)
+
+    def undo_after(self, claim_state: ClaimState, error: BaseException) -> Coroutine[Any, Any, None]:
+        """Do as `undo` does. After an error of the engine the leave is tried once, so as not to delay the caller."""
+        return self.undo(claim_state, 0.0 if isinstance(error, HoldfastError) else CLEANUP_S)
 
     async def undo(self, claim_state: ClaimState, patience_s: float = CLEANUP_S) -> None:
         """Withdraw a claim after its acquisition failed or was interrupted, since the engine may still have it.
@@ -355,30 +325,16 @@ class Session(EngineClient):
         """
         forks.check()
         try:
-            self._give_up(claim_state)
-            if claim_state.first_sent is not None:
+            self.renewer.drop(claim_state, CLEANUP_S)
+            if claim_state.owes_leave:
                 await self.runtime.shield(self._leave(claim_state, self.runtime.now() + patience_s), CLEANUP_S)
         except BaseException:
-            if claim_state.first_sent is not None:
-                # The clean-up was itself interrupted.
-                self.renewer.release_later(claim_state, claim_state.first_sent)
+            # The clean-up was itself interrupted. Even reading the clock would be a chance for another interrupt.
+            long_ago = claim_state.first_sent or 0.0
+            self.renewer.carry_out(claim_state, claim_state.drop(long_ago, long_ago))
             raise
 
-    def undo_later(self, claim_state: ClaimState) -> None:
-        """Do the same as `undo`, in the background."""
-        try:
-            self._give_up(claim_state)
-        finally:
-            if claim_state.first_sent is not None:
-                self.renewer.release_later(claim_state, self.runtime.now())
-
-    def _give_up(self, claim_state: ClaimState) -> None:
-        self.renewer.remove(claim_state)
-        if not claim_state.ended:
-            self.renewer.end(claim_state, "given up")
-
     async def _leave(self, claim_state: ClaimState, give_up_at: float) -> None:
-        self.renewer.release_later(claim_state, self.runtime.now() + CLEANUP_S)
         request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
         try:
             if claim_state.admitted:
@@ -387,7 +343,7 @@ class Session(EngineClient):
                 leave = partial(self.call, request, tracker=claim_state)
                 await self.renewer.follow_ups.run(claim_state, give_up_at, leave)
         except BaseException as error:
-            self.renewer.release_later(claim_state, self.runtime.now())
+            self.renewer.drop(claim_state)
             if not isinstance(error, HoldfastError):
                 raise
             log.info(
@@ -400,25 +356,22 @@ class Session(EngineClient):
 
     def detach(self, claim_state: ClaimState) -> None:
         """Stop renewing a lease without releasing it, so that another process can take it over."""
-        self.renewer.remove(claim_state)
-        self.renewer.end(claim_state, "detached")
+        self.renewer.carry_out(claim_state, claim_state.detach(self.runtime.now()))
 
-    async def close(self) -> None:
+    async def close(self, closer: Strand | None = None) -> None:
         """Release all leases, and wake the threads or tasks that wait for signals."""
-        await self.renewer.close()
+        self.drop_finalizer()
+        await self.renewer.close(closer)
         self.resync()
+
+    def drop_finalizer(self) -> None:
+        if self.finalizer is not None:
+            self.finalizer.detach()
 
     def abandon(self, why: str) -> None:
         """Drop the leases that a forked child process inherited from its parent."""
         self.renewer.abandon(why)
         self.mutex = self.runtime.mutex()  # another thread may have held the old mutex during the fork
+        self.held_leases.after_fork()
         self.watchers.clear()
         self.abandoned = why
-
-
-def lost_message(claim_state: ClaimState, why: str = "") -> str:
-    """Return the error message for a lease that has ended."""
-    lease = f"the lease on {claim_state.turnstile.address} (token {claim_state.token})"
-    if claim_state.ended in ("", "lost"):
-        return f"{lease} was lost: {claim_state.why or why}"
-    return f"{lease} was {claim_state.ended} before{claim_state.why and ': ' + claim_state.why}"

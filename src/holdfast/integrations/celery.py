@@ -18,6 +18,7 @@ from .._util.messages import get_logger
 from ..core.locks.names import call_namer
 from ..core.locks.options import LockOptions
 from ..core.once import QUEUED, check_marks, remove_mark, set_mark
+from ..core.work import work
 from ..errors import AcquireTimeout, HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ..model import Turnstile, check_name
 from ..sync import Client, Lease
@@ -235,6 +236,18 @@ def _unmark(sender: Any, request: Any = None, **_: object) -> None:
 
 for _signal in (_signals.task_prerun, _signals.task_postrun, _signals.task_revoked):
     _signal.connect(_unmark, weak=False)
+
+
+@_signals.task_prerun.connect(weak=False)  # type: ignore[untyped-decorator]
+def _begin_work(task: Any, **_: object) -> None:
+    task.request.holdfast_work = contextlib.ExitStack()
+    if not task.request.is_eager:  # an eager task is a part of the work that calls it
+        task.request.holdfast_work.enter_context(work())
+
+
+@_signals.task_postrun.connect(weak=False)  # type: ignore[untyped-decorator]
+def _end_work(task: Any, **_: object) -> None:
+    getattr(task.request, "holdfast_work", contextlib.ExitStack()).close()
 
 
 @_signals.worker_process_shutdown.connect(weak=False)  # type: ignore[untyped-decorator]

@@ -32,16 +32,16 @@ __all__ = [
     "connect",
     "whoami",
 ]
-_MODULES = "both cell client election group lease lifetime lock lock_set once parties partitions rate_limit"
+_MODULES = "both cell client common_client election group lease lock lock_set once parties partitions rate_limit"
 
 if TYPE_CHECKING:
     from .both import Both
     from .cell import Cell, OpenCell
     from .client import Client, connect
+    from .common_client import whoami
     from .election import Election, Leadership
     from .group import Group, Health, MemberLease
     from .lease import Lease, StickyLease
-    from .lifetime import whoami
     from .lock import Lock, RWLock
     from .lock_set import Leases, LockSet
     from .once import Once, OncePer

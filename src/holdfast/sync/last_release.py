@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import _thread
 import contextlib
-import sys
+import inspect
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from inspect import getattr_static
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from .._runtime.threads import ThreadRuntime
+from .._runtime.strands import Strand
+from .._runtime.threads import drive
+from .._util import exits
 from .._util.clock import monotonic
-from .._util.exits import ThreadCallback
-from .._util.thread_queue import is_background
 from ..contract import Engine, Request
-from ..core.claim_state import ClaimState
+from ..core import call_stack
+from ..core.claim_state import ClaimState, Effects
 from ..core.locks.lease import LeaseBase
 from ..core.renewal.releases import AT_ONCE
+from ..core.renewal.renewer import CLOSED
 from ..core.session import Session
 from ..errors import Misuse
 from . import open_sessions
@@ -40,63 +41,67 @@ def tell_holders() -> None:
 
     A session whose callbacks do not return in time is closed without releasing anything.
     """
-    for session in tell(open_sessions.current(), WHY, spared=threading.main_thread()):
-        session.renewer.closing = True
+    spared = threading.get_ident(), threading.main_thread().ident
 
+    def is_in_use(claim_state: ClaimState) -> bool:
+        return any(one.ident not in spared and not one.has_ended() for one in [*claim_state.users])
 
-def tell(sessions: list[Session], why: str, spared: threading.Thread | None = None) -> list[Session]:
-    """End the leases that other running threads hold, and call their `on_lost` callbacks.
-
-    Return the sessions whose callbacks have not returned in time.
-    """
-    watched = [(session, one) for session in sessions for one in list(session.claim_states.values()) if one.on_lost]
-    if not watched:
-        return []
-    others = {one for one in threading.enumerate() if one not in (threading.current_thread(), spared)}
-    passed_on = {id(lease._claim_state.on_lost) for lease in _leases_of(others)}  # pyright: ignore[reportPrivateUsage]
-    waits: list[tuple[Session, _thread.LockType]] = []
-    for session, claim_state in watched:
-        callbacks = [
-            one
-            for one in claim_state.on_lost
-            if isinstance(one, ThreadCallback) and (one.thread in others or id(claim_state.on_lost) in passed_on)
-        ]
-        if callbacks and not claim_state.ended:
-            claim_state.ended, claim_state.why, claim_state.on_lost = "lost", why, []
-            waits += [(session, _tell(session, callback)) for callback in callbacks]
+    # The effects of the losses are left out, since hooks and loggers have mutexes.
+    waits = [(session, _tell_all(session, WHY, is_in_use, spared)[0]) for session in open_sessions.current()]
     until = monotonic() + TELL_S
-    return [session for session, told in waits if not told.acquire(timeout=max(0.0, until - monotonic()))]
+    for session, told in waits:
+        if not wait_for(told, until - monotonic()):
+            session.renewer.closing = True
 
 
-def _leases_of(threads: set[threading.Thread]) -> Iterator[LeaseBase]:
-    """Yield the leases that the running functions of ``threads`` name: as variables, or as attributes of ``self``."""
-    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]
-    for thread in threads:
-        frame = None if is_background(thread) else frames.get(thread.ident or 0)
-        while frame is not None:
-            values: list[Any] = []
-            with contextlib.suppress(Exception):  # the thread goes on running, and its objects may be of any kind
-                variables = dict(frame.f_locals)
-                values += variables.values()
-                values += map(frame.f_globals.get, frame.f_code.co_names)
-                values += [getattr_static(variables["self"], name, None) for name in frame.f_code.co_names]
-            yield from (one for one in values if issubclass(type(one), LeaseBase))
-            frame = frame.f_back
+def tell_of_close(session: Session, closer: Strand) -> list[_thread.LockType]:
+    """End as lost the leases under other work than the ``closer``'s. Return a lock for each running callback."""
+    told, report = _tell_all(session, CLOSED, lambda one: one.is_used_beside(closer), (closer.ident,))
+    for claim_state, effects in report:
+        session.renewer.carry_out(claim_state, effects)
+    return told
+
+
+def wait_for(locks: list[_thread.LockType], timeout_s: float) -> bool:
+    """Wait until all locks are released, and return whether that was in time."""
+    until = monotonic() + timeout_s
+    return all(lock.acquire(timeout=max(0.0, until - monotonic())) for lock in locks)
+
+
+def _tell_all(
+    session: Session, why: str, is_in_use: Callable[[ClaimState], bool], spared: Sequence[int | None]
+) -> tuple[list[_thread.LockType], list[tuple[ClaimState, Effects]]]:
+    claim_states, passed_on = list(session.claim_states.values()), set[int]()
+    if any(one.on_lost for one in claim_states):
+        named = call_stack.named_by({one for one in threading.enumerate() if one.ident not in spared})
+        passed_on = {id(one._claim_state.on_lost) for one in named if issubclass(type(one), LeaseBase)}
+    now, told, report = session.runtime.now(), list[_thread.LockType](), list[tuple[ClaimState, Effects]]()
+    for claim_state in claim_states:
+        if not is_in_use(claim_state) and not (claim_state.on_lost and id(claim_state.on_lost) in passed_on):
+            continue
+        # The renewer must not free the lock while the callbacks run. The caller does that afterwards.
+        if effects := claim_state.revoke(now, now + TELL_S + PATIENCE_S, why):
+            report.append((claim_state, effects))
+            with contextlib.suppress(IndexError):
+                while True:
+                    told.append(_tell(session, claim_state.on_lost.pop(0)))
+    return told, report
 
 
 def _tell(session: Session, callback: Callable[[], object]) -> _thread.LockType:
     """Start ``callback``, and return a lock that is released when it has returned."""
     told = _held_lock()
 
-    def call() -> object:
+    async def call() -> None:
         try:
-            return callback()
+            if inspect.iscoroutine(result := callback()) and not session.runtime.blocks:
+                await result
         finally:
             told.release()
 
     with contextlib.suppress(RuntimeError):  # no thread can be started any more
-        if isinstance(session.runtime, ThreadRuntime):
-            _thread.start_new_thread(call, ())
+        if session.runtime.blocks:
+            _thread.start_new_thread(drive, (call(),))
         else:
             session.runtime.notify(call)
     return told
@@ -111,21 +116,25 @@ def release_all() -> None:
     for session in open_sessions.current():
         if session.engine.capabilities.scope != "fleet" or not _in_queues(session):
             continue
+        session.renewer.closing = True  # no more renewals, and no new claims
+        # The newest claims leave first, so that a release does not admit another claim of this process.
+        claim_states, now = _in_queues(session)[::-1], session.runtime.now()
+        for claim_state in claim_states:
+            claim_state.drop(now, now, WHY)
         waits.append(ended := _held_lock())
         try:
             # Starting a `threading.Thread` takes a lock that the interrupted code may hold.
-            _thread.start_new_thread(_release, (session, ended))
+            _thread.start_new_thread(_release, (session, claim_states, ended))
         except RuntimeError:  # no thread can be started while the interpreter shuts down
-            _release(session, ended)
-    until = monotonic() + PATIENCE_S
-    for ended in waits:
-        ended.acquire(timeout=max(0.0, until - monotonic()))
+            _release(session, claim_states, ended)
+    wait_for(waits, PATIENCE_S)
 
 
 def _in_queues(session: Session) -> list[ClaimState]:
     """Return the claims that the engine may still have."""
-    leaving = [one for one in list(session.leaving) if one.ended != "detached"]
-    return [*leaving, *session.renewer.unreleased.values(), *session.claim_states.values()]
+    return [
+        one for one in (*session.renewer.unreleased.values(), *session.claim_states.values()) if one.ended != "detached"
+    ]
 
 
 def _held_lock() -> _thread.LockType:
@@ -134,14 +143,8 @@ def _held_lock() -> _thread.LockType:
     return lock
 
 
-def _release(session: Session, ended: _thread.LockType) -> None:
+def _release(session: Session, claim_states: list[ClaimState], ended: _thread.LockType) -> None:
     with contextlib.suppress(Exception):
-        session.renewer.closing = True  # no more renewals, and no new claims
-        # The newest claims leave first, so that a release does not admit another claim of this process.
-        claim_states = _in_queues(session)[::-1]
-        for claim_state in claim_states:
-            if not claim_state.ended:
-                claim_state.ended, claim_state.why = "released", WHY
         leave(session.engine, claim_states)
     ended.release()
 
@@ -171,3 +174,7 @@ async def _leave_on_loop(engine: Engine, batches: list[list[Request[Any]]]) -> N
             await link.call_many(batch, PATIENCE_S)
     finally:
         await link.close()
+
+
+exits.at_end(release_all)
+exits.at_end(tell_holders)  # the later step comes first

@@ -3,18 +3,16 @@
 
 from __future__ import annotations
 
-from types import TracebackType
-from typing import Self
-
 from .._runtime.threads import drive
+from ..core.blocks import Block
 from ..core.locks import detaching, extending
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase
-from ..errors import LeaseLost
-from .threads import LeaseBase, sure_exit
+from .managers import Released
+from .threads import LeaseBase
 
 
-class Lease(LeaseBase):
+class Lease(LeaseBase, Released):
     """A lock, semaphore permit or group membership that this client holds. Leaving its
     ``with`` block releases it.
     """
@@ -24,9 +22,11 @@ class Lease(LeaseBase):
     def release(self) -> None:
         """Release the lease, so that the next waiter gets it. Any thread may call this.
 
-        A second call does nothing. Raises `LeaseLost` if the lease was lost before.
+        A second call does nothing. Raises `LeaseLost` if the lease was lost before. A reentrant lock becomes free
+        when the leases of all its acquisitions are released.
         """
-        drive(self._session.release(self._claim_state))
+        if self._let_go():
+            drive(self._session.release(self._claim_state))
 
     def extend(self, seconds: float) -> None:
         """Let a lease with ``renew=False`` or ``max_hold_s`` last for at least ``seconds`` from now.
@@ -48,7 +48,7 @@ class Lease(LeaseBase):
         because the client keeps such a lease for reuse. Raises `Unsupported` if the engine ties leases to their
         client's connection or session.
         """
-        return drive(detaching.detach(self._session, self._claim_state))
+        return drive(detaching.detach(self._session, self))
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until the lease is lost, and return True.
@@ -57,27 +57,8 @@ class Lease(LeaseBase):
         """
         return drive(leases.wait_lost(self._session, self._claim_state, timeout_s))
 
-    def __enter__(self) -> Self:
-        self._session.held_leases.enter(self)
-        return self
-
-    @sure_exit
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._leave(error)
-
-    def _finish(self, _: object) -> None:
-        """Do what an interrupted end of a block has left undone."""
-        self.release()
-
-    def _leave(self, error: BaseException | None) -> None:
-        try:
-            self.release()
-        except LeaseLost as lost:
-            if error is None:
-                raise
-            error.add_note(str(lost))
+    def _begin(self, block: Block) -> None:
+        self._session.held_leases.enter(self, block)
 
 
 class StickyLease(StickyBase, Lease):
@@ -98,6 +79,8 @@ class StickyLease(StickyBase, Lease):
         A second call does nothing. Raises `LeaseLost` if the lease had already been lost.
         """
         try:
+            if not self._let_go():
+                return
             claim_state = self._end_use()
             if claim_state is not None:
                 drive(self._session.release(claim_state))

@@ -4,20 +4,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
 from .._runtime.threads import drive
-from ..core.lease_holder import Acquisition
+from ..core.blocks import Block
+from ..core.held_leases import Acquisition
 from ..core.locks import extending, several
 from ..core.session import Session
-from ..errors import AcquireTimeout, LeaseLost
+from ..errors import AcquireTimeout
 from .lease import Lease
 from .lifetime import ClientBase
-from .threads import sure_exit
+from .managers import Acquired, Released
 
 
-class Leases(Mapping[str, Lease]):
+class Leases(Mapping[str, Lease], Released):
     """The leases of a `LockSet`, by name. Each has its own token. Leaving their ``with`` block releases them."""
 
     def __init__(self, session: Session, gathering: several.Gathering[Lease]) -> None:
@@ -49,30 +49,12 @@ class Leases(Mapping[str, Lease]):
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
         drive(self._gathering.release())
 
-    def __enter__(self) -> Self:
+    def _begin(self, block: Block) -> None:
         for lease in self.values():
-            self._session.held_leases.enter(lease)
-        return self
-
-    @sure_exit
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._leave(error)
-
-    def _finish(self, _: object) -> None:
-        self.release()
-
-    def _leave(self, error: BaseException | None) -> None:
-        try:
-            self.release()
-        except LeaseLost as lost:
-            if error is None:
-                raise
-            error.add_note(str(lost))
+            self._session.held_leases.enter(lease, block)
 
 
-class LockSet:
+class LockSet(Acquired[Leases]):
     """Locks that are acquired together, all or none. `Client.locks` returns one, and all threads may share it."""
 
     __slots__ = ("_client", "_options", "_specs")
@@ -95,47 +77,30 @@ class LockSet:
         except AcquireTimeout:
             return None
 
-    def _acquire(self, timeout_s: float | None, block: LockSet | None = None) -> Leases:
+    def _acquire(self, timeout_s: float | None, block: Block | None = None) -> Leases:
         session = self._client.session
         held, gathering = session.held_leases, several.Gathering(session, self._specs, Lease)
         try:
             drive(gathering.run(timeout_s, in_block=block is not None))
             leases = Leases(session, gathering)
-            outer = None if block is None else held.push(several.KEY, leases, block)
             for spec, lease in zip(self._specs, gathering.leases, strict=True):
-                gathering.acquisitions.append(held.push(spec.key, lease))
-                if outer is not None:
-                    held.include(spec.key, outer)
+                held.push(spec.key, lease, block)
+            if block is not None:
+                held.push(several.KEY, leases, block, self)
             return leases
         except BaseException:
             gathering.give_up()
             raise
 
-    def __enter__(self) -> Leases:
-        own = self._client.session.held_leases.own()
-        depth = own.depth(several.KEY)
-        try:
-            return self._acquire(self._options.timeout_s, self)
-        except BaseException:
-            if own.depth(several.KEY) > depth:  # as in `Lock`
-                self.__exit__(None, None, None)
-            raise
+    def _enter(self, block: Block) -> Leases:
+        return self._acquire(self._options.timeout_s, block)
 
-    @sure_exit
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        lease = several.pop_held(self._client.session, self)
-        lease._gathering.spare_reentered()
-        lease._leave(error)
+    def _entered_by_hand(self) -> Acquisition:
+        return self._client._held_leases.entered_by_hand(several.KEY, self)  # pyright: ignore[reportPrivateUsage]
 
-    def _finish(self, acquisition: Acquisition | None) -> None:
-        """Do what an interrupted end of a block has left undone."""
-        if acquisition is not None and acquisition.is_open:
-            self.__exit__(None, None, None)
-        elif acquisition is not None and acquisition.owed is not None:
-            lease: Leases = acquisition.owed
-            lease.release()
+    def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
+        lease = entry.held.end_block(entry, several.KEY)
+        lease._exit(lease, error)
 
     def __repr__(self) -> str:
         return f"<LockSet {[spec.turnstile.name for spec in self._specs]}>"

@@ -8,12 +8,12 @@ import threading
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, cast
 
+from ..core.blocks import BlockExit
 from ..core.locks.lease import LeaseBase
 from ..core.session import Session
-from ..core.statements import SureExit
 from ..errors import Misuse
 
-__all__ = ["LeaseBase", "check_function", "new_lock", "sure_exit"]
+__all__ = ["LeaseBase", "block_exit", "check_function", "new_lock"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -53,9 +53,9 @@ def new_lock(_: Session) -> OneCallAtATime:
     return OneCallAtATime()
 
 
-def sure_exit(method: F) -> F:
-    """Decorate an ``__exit__``, so that the lock is released even if an exception from outside skips that method."""
-    return cast(F, SureExit(method))
+def block_exit(method: F) -> F:
+    """Decorate an ``__exit__``, so that it knows its block, and releases even if an exception from outside skips it."""
+    return cast(F, BlockExit.of(method, is_guarded=True))
 
 
 def check_function(function: Callable[P, R]) -> Callable[P, R]:

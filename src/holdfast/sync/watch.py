@@ -8,18 +8,16 @@ from typing import TypeVar
 
 from .._runtime.threads import drive
 from ..core.groups.watch import ChangeSource
-from ..core.locks.options import check_timeout
+from ..core.locks.options import deadline
 from ..core.session import Session
-from ..model import NEVER_S
 
 T = TypeVar("T")
 
 
 def follow(session: Session, watch: ChangeSource[T], timeout_s: float | None) -> Iterator[T]:
     """Yield the state of ``watch``, and again after each change. End when nothing has changed for ``timeout_s``."""
-    check_timeout(timeout_s)
     try:
-        while found := drive(watch.next_change(NEVER_S if timeout_s is None else session.runtime.now() + timeout_s)):
+        while found := drive(watch.next_change(deadline(session.runtime, timeout_s))):
             yield found[0]
     finally:
         drive(watch.stop())

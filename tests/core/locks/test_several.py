@@ -11,6 +11,7 @@ import pytest
 import holdfast
 from holdfast import AcquireTimeout, LeaseLost, Misuse, Unavailable, testing
 from tests.support.apis import Api, go, held
+from tests.support.client_control import is_any_held
 
 
 async def taken(hf: Any) -> str:
@@ -27,11 +28,11 @@ def test_a_block_holds_each_lock_once(api: Api) -> None:
                     async with held(again):
                         pass
             async with held(hf.lock("a", reentrant=True)) as inner:
-                assert inner is leases["a"]
+                assert inner.token == leases["a"].token
             leases.ensure_held()
         assert await taken(hf) == ""
         assert await go(hf.locks([]).try_acquire())
-        assert not hf.session.held_leases.any_held()
+        assert not is_any_held(hf)
 
     api.run(scenario)
 
@@ -43,7 +44,7 @@ def test_a_lock_that_was_acquired_again_outlasts_the_block(api: Api) -> None:
             lease = await go(again.acquire())
         assert (lease.state, await taken(hf)) == ("HELD", "b")
         await go(again.release())
-        assert (await taken(hf), hf.session.held_leases.any_held()) == ("", False)
+        assert (await taken(hf), is_any_held(hf)) == ("", False)
 
     api.run(scenario)
 
@@ -54,7 +55,7 @@ def test_acquired_leases_end_with_their_own_block(api: Api) -> None:
             assert (list(leases), await taken(hf)) == (["a", "b"], "ab")
             with pytest.raises(Misuse, match="would wait for itself"):
                 await go(hf.lock("b").acquire(1))
-        assert (await taken(hf), hf.session.held_leases.any_held()) == ("", False)
+        assert (await taken(hf), is_any_held(hf)) == ("", False)
 
     api.run(scenario)
 

@@ -105,7 +105,7 @@ def test_one_that_takes_it_in_itself_is_told(api: Api) -> None:
                         pass
         again = hf.lock("y", sticky=True, reentrant=True)
         async with held(again) as outer, held(again) as inner:
-            assert inner is outer
+            assert inner._held_claim_state() is outer._held_claim_state()
         with hf.engine.unavailable():
             async with held(again) as outer:
                 async with held(again):

@@ -189,7 +189,7 @@ def test_one_that_is_thrown_away_while_it_waits_here_holds_up_nobody() -> None:
         first = lock.acquire()
         turn = sticky.StickyUse()
         handle = sync.StickyLease(hf.session, turn)
-        assert not sticky_leases._join(turn, lock._spec)
+        assert not sticky_leases._join(turn, lock._spec, True)
         del handle
         gc.collect()
         hf.clock.advance(0)

@@ -23,7 +23,7 @@ from holdfast.core.renewal.queue import AT_ONCE, UNANSWERED, RenewalQueue
 from holdfast.core.renewal.schedule import RenewalSchedule
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import Unavailable
-from holdfast.model import Turnstile
+from holdfast.model import NEVER_S, Turnstile
 from tests.support.scripted import START_S, Box, Runtime, reply_lost, unavailable
 
 
@@ -209,7 +209,7 @@ def test_renewals_do_not_wait_for_the_end_of_a_round_whose_pauses_are_long(
 @pytest.mark.parametrize(("admitted", "lag_s"), [(True, 0.5), (False, 0.0)])
 def test_only_a_call_for_holders_notes_how_late_it_began(runtime: Runtime, admitted: bool, lag_s: float) -> None:
     (claim_state,) = take(runtime, "x")
-    claim_state.admitted = admitted
+    claim_state.admitted_at = runtime.now() if admitted else NEVER_S
     call = queue.RenewalCall([claim_state], runtime.now(), runtime.now() + 5.0)
     runtime.pass_time(0.5)
     drive(runtime.session.renewer._send(call))
@@ -430,7 +430,7 @@ def test_the_agenda_keeps_little_of_what_has_ended(runtime: Runtime) -> None:
         (claim_state,) = take(runtime, str(number), ttl_s=3600.0 - number / 10)
         drive(runtime.session.renewer._round())
         drive(runtime.session.release(claim_state))
-    assert len(runtime.session.renewer._schedule) < 1500
+    assert len(runtime.session.renewer._times) < 1500
 
 
 def test_a_claim_is_in_the_agenda_at_the_moment_that_was_last_said(runtime: Runtime) -> None:

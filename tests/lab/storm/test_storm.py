@@ -215,13 +215,14 @@ def test_a_redis_that_lets_former_holders_open_a_cell_is_found_out(on: Commands)
 
 
 DEAF_HOLDERS = """
+from holdfast.core.claim_state import ClaimState
 from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.model import ClaimStatus, State
 
 handle_reply = ClaimRegistry.handle_reply
-ClaimRegistry.mark_gone = lambda self, claim_state: None
-ClaimRegistry.handle_reply = lambda self, claim_state, status, sent: handle_reply(
-    self, claim_state, ClaimStatus(State.ADMITTED, claim_state.token) if claim_state.admitted else status, sent
+ClaimState.gone = lambda self, *times: ()
+ClaimRegistry.handle_reply = lambda self, claim_state, status, sent, **own: handle_reply(
+    self, claim_state, ClaimStatus(State.ADMITTED, claim_state.token) if claim_state.admitted else status, sent, **own
 )
 """
 

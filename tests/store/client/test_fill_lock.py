@@ -28,11 +28,7 @@ class Engine:
         self.error: type[Exception] | None = None
         self.waits: list[float] = []
         self.holders: Iterator[int] = itertools.repeat(7)
-        self.session = self.engine = self.held_leases = self._spec = self
-        self.key = ""
-
-    def callers_lease(self, key: str) -> None:
-        return None
+        self.session = self.engine = self
 
     def look(self, turnstile: Turnstile) -> Snapshot:
         claims = (ClaimView("id", next(self.holders), 1, True, "owner", b"", 1.0, 15.0),)
@@ -41,7 +37,7 @@ class Engine:
     async def call(self, answer: Snapshot) -> Snapshot:
         return answer
 
-    def lock(self, name: str) -> Engine:
+    def lock(self, name: str, reentrant: bool) -> Engine:
         return self
 
     def acquire(self, timeout_s: float) -> Any:

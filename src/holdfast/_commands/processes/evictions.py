@@ -38,6 +38,4 @@ def obeying_evictions(session: Session, evict: Callable[[ClaimState], None]) -> 
 
 def give_up(session: Session, claim_state: ClaimState) -> None:
     """End a lease as lost, and release it in the background."""
-    if not claim_state.ended:
-        session.renewer.lose(claim_state, "it was evicted")
-        session.renewer.release_later(claim_state, session.runtime.now())
+    session.renewer.revoke(claim_state, "it was evicted")

@@ -8,7 +8,8 @@ import contextlib
 
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost
-from ..claim_state import ClaimObserver, ClaimState
+from ..claim_state import ClaimState
+from ..listeners import ClaimObserver
 from ..locks import lease
 from ..locks.lease import LeaseBase, hand_out
 from ..renewal.releases import pause_s
@@ -24,7 +25,7 @@ class MemberLeaseBase(LeaseBase):
     __slots__ = ()
 
     def _rejoined(self, claim_state: ClaimState) -> None:
-        self._claim_state = claim_state
+        claim_state.users, self._claim_state = self._claim_state.users, claim_state
 
 
 async def join(membership: MemberLeaseBase) -> None:

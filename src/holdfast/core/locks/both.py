@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import inspect
 from collections.abc import Callable
-from typing import Any, NamedTuple, Protocol
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol
 
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse
-from ...model import NEVER_S
+from ..blocks import Block
 from ..claim_state import ClaimState
 from ..session import CLEANUP_S, Session
 from .lease import LeaseBase
-from .options import LockSpec, check_timeout
+from .options import LockSpec, deadline, timeout_until
 
 log = get_logger("holdfast.both")
 
@@ -61,12 +63,14 @@ class ForeignLease(Protocol):
         ...
 
 
-class PairedLease(NamedTuple):
+@dataclass(slots=True)
+class PairedLease:
     """An old and a new lock that are held together."""
 
     session: Session
     old: ForeignLease
     lease: Any
+    is_released: bool = False
 
 
 async def acquire(
@@ -75,21 +79,17 @@ async def acquire(
     old: ForeignLease,
     new: Callable[[float | None], Any],
     timeout_s: float | None,
-    block: object = None,
+    block: Block | None = None,
+    manager: object = None,
 ) -> Any:
     """Acquire both locks within one timeout, and return the new lease. After None or an error, neither is held.
 
-    ``new`` takes a timeout and acquires the new lock. ``block`` is the context manager, in a ``with`` statement.
+    ``new`` takes a timeout and acquires the new lock. ``block`` is that of ``manager``, if that is entered.
     """
-    check_timeout(timeout_s)
-    now = session.runtime.now
-    until = NEVER_S if timeout_s is None else now() + timeout_s
-
-    def left_s() -> float | None:
-        return None if timeout_s is None else max(0.0, until - now())
+    left_s = partial(timeout_until, session.runtime, deadline(session.runtime, timeout_s))
 
     held = session.held_leases
-    pair_before, lease_before = last(session, spec), held.top(spec.key)
+    key, before = key_and_name(spec)[0], held.leases(spec.key)
     while True:
         lease: Any = None
         try:
@@ -98,14 +98,16 @@ async def acquire(
             lease = await resolve(new(left_s()))
             # The old lock may have expired meanwhile. Renewing it takes time, in which the new one may end.
             if lease is not None and (await old.renew() or await old.acquire(0)) and lease.is_held:
-                held.include(spec.key, held.push(_key(spec), PairedLease(session, old, lease), block))
+                held.push(key, PairedLease(session, old, lease), block, manager)
+                if block is not None:
+                    held.enter(lease, block)
                 return lease
         except BaseException:
-            if last(session, spec) is not pair_before:
-                pop(session, spec, block)
-            if lease is None and held.top(spec.key) is not lease_before:
-                # An interrupt can arrive after the lock was acquired, but before `lease` was assigned.
-                lease = held.top(spec.key)
+            held.forget(key, lambda pair: pair.old is old)
+            if block is not None:
+                block.end()
+            # An interrupt can arrive after the lock was acquired, but before `lease` was assigned.
+            lease = lease or next((one for one in held.leases(spec.key) if one not in before), None)
             await _undo(session, old, lease)
             raise
         # A retry must take the old lock first again, or two clients could deadlock.
@@ -114,28 +116,9 @@ async def acquire(
             return None
 
 
-def last(session: Session, spec: LockSpec) -> PairedLease | None:
-    """Return the pair that the current thread or task acquired last, if it holds one."""
-    pair: PairedLease | None = session.held_leases.top(_key(spec))
-    return pair
-
-
-def not_released_by(session: Session, spec: LockSpec, block: object) -> Any:
-    """Return the holdfast lease with which the ``with`` statement of ``block`` began, if it was released by hand."""
-    pair: PairedLease | None = session.held_leases.not_released_by(_key(spec), block)
-    return pair and pair.lease
-
-
-def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Forget a pair of the current thread or task, and return it to be released. Raises `Misuse` if it holds none."""
-    try:
-        pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
-    except KeyError:
-        raise Misuse(
-            f"cannot release {spec.turnstile.address} and the lock that Both() combines it with: this thread "
-            "or task does not hold both locks"
-        ) from None
-    return pair
+def settle(new: Any) -> Any:
+    """Return the pair that a call of ``release()`` means. Raises as `HeldLeases.settle` does."""
+    return new._client._held_leases.settle(*key_and_name(new._spec))
 
 
 async def release(pair: PairedLease, release_new: Callable[[], Any], error: BaseException | None = None) -> None:
@@ -153,10 +136,11 @@ async def release(pair: PairedLease, release_new: Callable[[], Any], error: Base
 
 
 async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
-    if pair.session.abandoned:
-        # In a forked child, the old lock still belongs to the parent.
+    # In a forked child, the old lock still belongs to the parent. And a second release could free the next holder's.
+    if pair.session.abandoned or pair.is_released:
         return
     try:
+        pair.is_released = True
         await pair.old.release()
     except Exception as trouble:
         if not isinstance(trouble, LeaseLost):
@@ -237,5 +221,6 @@ def check_pair(old: Any, new: Any) -> None:
         )
 
 
-def _key(spec: LockSpec) -> str:
-    return f"both {spec.key}"
+def key_and_name(spec: LockSpec) -> tuple[str, str]:
+    """Return how `HeldLeases` and its messages call the pair whose new lock is ``spec``."""
+    return f"both {spec.key}", f"both locks, {spec.turnstile.address} and the one that Both() combines it with"

@@ -62,6 +62,6 @@ def report_wait(session: Session, claim_state: ClaimState) -> None:
         return
     if now - asked_at >= LEAST_REPORTED_S and len(session.claim_states) <= MOST_CLAIMS:
         claim = WaitedClaim(*claim_state.claim)
-        claim.waited_s, claim_state.claim = now - asked_at, claim
-        claim_state.due = min(claim_state.due, now + REPORT_AFTER_S)
-        session.renewer.reschedule(claim_state)
+        claim.waited_s = now - asked_at
+        claim_state.describe(claim)
+        session.renewer.hurry(claim_state, now + REPORT_AFTER_S)

@@ -11,11 +11,13 @@ import json
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from ...errors import HoldfastError, LeaseLost, Misuse, Unsupported
+from ...errors import LeaseLost, Misuse, Unsupported
 from ...model import NEVER_S, Claim, State, Turnstile
-from ..claim_state import ClaimObserver, ClaimState, confirms
+from ..claim_state import DETACHED, ClaimState, confirms, lost_message
 from ..eviction import remove_claim
-from ..session import CLEANUP_S, Session, lost_message
+from ..listeners import ClaimObserver
+from ..session import Session
+from .lease import LeaseBase
 
 PREFIX = "hf1."
 
@@ -54,26 +56,27 @@ async def let_go(session: Session, claim_state: ClaimState) -> None:
     if helper is not None:
         helper.drop(claim_state)
     inbox = claim_state.claim.inbox
-    claim_state.claim = claim_state.claim._replace(inbox="")
+    claim_state.describe(claim_state.claim._replace(inbox=""))
     try:
         while claim_state.renewing:  # that renewal names the inbox, and would tie the claim to this client again
             await session.runtime.sleep(RENEWAL_POLL_S)
-        status = await session.renew_one(claim_state)
+        await session.renew_one(claim_state)
     except BaseException:
         # The lease stays ours. Its next renewal tells the engine the inbox again.
-        claim_state.claim = claim_state.claim._replace(inbox=inbox)
+        claim_state.describe(claim_state.claim._replace(inbox=inbox))
         if helper is not None and claim_state.is_renewed:
             helper.add(claim_state)
         raise
-    if status.state is State.GONE:
-        session.renewer.lose(claim_state, "the engine no longer knew it")
-    if claim_state.ended:  # by this reply, or while it was awaited
-        raise LeaseLost(lost_message(claim_state))
     session.detach(claim_state)
+    if claim_state.phase is not DETACHED:  # it has ended by this reply, or while that was awaited
+        raise LeaseLost(lost_message(claim_state))
 
 
-async def detach(session: Session, claim_state: ClaimState) -> str:
+async def detach(session: Session, lease: LeaseBase) -> str:
     """Stop renewing a lease without releasing it, and return the text with which another process can attach it."""
+    claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
+    if len(lease._shares) > 1 and lease.is_held:  # pyright: ignore[reportPrivateUsage]
+        raise Misuse("a reentrant lock cannot be detached while it is acquired several times: release the others first")
     await let_go(session, claim_state)
     # Whoever releases the lease has to know whether a delayed request of this client could bring the claim back.
     terms: dict[str, Any] = {"unknown": claim_state.needs_tombstone}
@@ -106,11 +109,8 @@ def parse(session: Session, text: str) -> Detached:
             f"client is connected to {session.engine.identity}"
         )
     turnstile, claim = Turnstile(kind, name, capacity), Claim(claim_id, weight, ttl_s, session.runtime.inbox)
-    claim_state = ClaimState(
-        turnstile, claim, session.runtime.mailbox(), renews=True, max_hold_s=terms.get("max_hold_s")
-    )
-    claim_state.token, claim_state.openings, claim_state.life = token, openings, session.new_life()
-    claim_state.unknown = terms.get("unknown", True)
+    claim_state = session.new_claim_state(turnstile, weight, ttl_s, max_hold_s=terms.get("max_hold_s"), claim=claim)
+    claim_state.resume(token, openings, terms.get("unknown", True))
     return Detached(claim_state, terms.get("hold_s"), terms.get("ticket", ""))
 
 
@@ -126,12 +126,15 @@ async def attach(session: Session, detached: Detached) -> None:
     try:
         await _take_ticket(session, ticket, detached)
         hold_until = await _hold_until(session, detached)
-        await _take_over(session, claim_state, ticket)
+        token = claim_state.token
+        if not confirms(await session.renew_one(claim_state), token) or not session.stands(ticket):
+            raise LeaseLost(lost_message(claim_state, "it ended before it was attached"))
     except BaseException as error:
-        session.renewer.remove(claim_state)
-        await session.undo(ticket, 0.0 if isinstance(error, HoldfastError) else CLEANUP_S)
+        claim_state.life = None  # for hooks, it has never been this client's
+        session.detach(claim_state)
+        await session.undo_after(ticket, error)
         raise
-    claim_state.ticket = ticket
+    claim_state.depend_on(ticket)
     claim_state.observer = ticket.observer = _Together(session, claim_state, ticket)
     session.mark_held(ticket)
     session.mark_held(claim_state, hold_until)
@@ -147,7 +150,9 @@ async def _take_ticket(session: Session, ticket: ClaimState, detached: Detached)
         await remove_claim(session, ticket.turnstile, detached.last_ticket)
         status = await session.renew_one(ticket)
     if status.state is not State.ADMITTED:
-        raise _refused(detached.claim_state, "it has been attached before, and a lease has only one holder")
+        raise LeaseLost(
+            lost_message(detached.claim_state, "it has been attached before, and a lease has only one holder")
+        )
 
 
 async def _hold_until(session: Session, detached: Detached) -> float:
@@ -160,21 +165,10 @@ async def _hold_until(session: Session, detached: Detached) -> float:
     hold_until = asked_at + detached.hold_s - max(0.0, claim_state.claim.ttl_s - left_s)
     if hold_until <= session.runtime.now():
         await session.call(session.engine.leave(claim_state.turnstile, claim_state.claim.id, True))
-        raise _refused(claim_state, f"its max_hold_s={claim_state.max_hold_s} was over before it was attached")
+        raise LeaseLost(
+            lost_message(claim_state, f"its max_hold_s={claim_state.max_hold_s} was over before it was attached")
+        )
     return hold_until
-
-
-async def _take_over(session: Session, claim_state: ClaimState, ticket: ClaimState) -> None:
-    token, claim_state.first_sent = claim_state.token, session.runtime.now()
-    status = await session.renew_one(claim_state)
-    claim_state.token = token
-    if not confirms(status, token) or not session.stands(ticket):
-        raise _refused(claim_state, "it ended before it was attached")
-
-
-def _refused(claim_state: ClaimState, why: str) -> LeaseLost:
-    claim_state.ended, claim_state.why = "lost", why
-    return LeaseLost(lost_message(claim_state))
 
 
 @dataclass(frozen=True, slots=True)

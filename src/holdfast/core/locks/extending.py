@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...errors import LeaseLost, Unavailable
-from ..claim_state import ClaimState, trusted_s
-from ..session import Session, lost_message
+from ..claim_state import ClaimState, lost_message, trusted_s
+from ..session import Session
 from .lease import LeaseBase, claim_state_of
 from .options import check_extension
 
@@ -29,40 +29,32 @@ def _move_end(session: Session, lease: LeaseBase, until: float) -> ClaimState:
         claim_state = claim_state_of(session, lease)
         _refuse_ended(claim_state, session.runtime.now())
         was_renewed = claim_state.is_renewed
-        end = claim_state.hold_until if was_renewed else min(claim_state.hold_until, claim_state.deadline)
-        claim_state.hold_until = max(end, until)
-        if claim_state.extenders is None:
-            claim_state.extenders = []
+        effects = claim_state.extend(session.runtime.now(), until)
     if (helper := session.renewer.helper) is not None:
         (helper.update if was_renewed else helper.add)(claim_state)
-    _renew_now(session, claim_state)
+    session.renewer.carry_out(claim_state, effects)
     return claim_state
-
-
-def _renew_now(session: Session, claim_state: ClaimState) -> None:
-    claim_state.due = min(claim_state.due, session.runtime.now())
-    session.renewer.reschedule(claim_state)
 
 
 async def _confirm(session: Session, claim_state: ClaimState, asked_at: float) -> None:
     """Wait until a renewal has succeeded that was sent at ``asked_at`` or later."""
-    runtime, extenders = session.runtime, claim_state.extenders
-    assert extenders is not None
-    mailbox = runtime.mailbox()
-    extenders.append(mailbox)
+    runtime, mailbox = session.runtime, session.runtime.mailbox()
+    claim_state.watchers.append(mailbox)
     try:
         while True:
             _refuse_ended(claim_state, runtime.now())
             if claim_state.deadline >= asked_at + trusted_s(claim_state.claim.ttl_s):
                 return
-            _renew_now(session, claim_state)  # again, since the reply to an earlier renewal puts it off
+            session.renewer.hurry(
+                claim_state, runtime.now()
+            )  # again, since the reply to an earlier renewal puts it off
             if await runtime.wait_signal(mailbox, asked_at + session.patience_s) is None:
                 raise Unavailable(
                     f"{session.engine.capabilities.engine} did not confirm the lease on "
                     f"{claim_state.turnstile.address} in time; it is extended only if a later renewal succeeds"
                 )
     finally:
-        extenders.remove(mailbox)
+        claim_state.watchers.remove(mailbox)
 
 
 def _refuse_ended(claim_state: ClaimState, now: float) -> None:

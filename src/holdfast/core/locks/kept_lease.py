@@ -11,28 +11,38 @@ import contextlib
 from collections import deque
 from collections.abc import Callable
 from operator import attrgetter
+from typing import Any
 
 from ... import model
 from ..._runtime.interface import Mailbox
+from ..._runtime.strands import Strand
 from ...hooks.event import LeaseLife
-from ...model import NEVER_S, Signal, Turnstile
-from ..claim_state import ClaimObserver, ClaimState
+from ...model import NEVER_S, Signal
+from ..claim_state import ClaimState
+from ..listeners import nudge
 from ..session import Session
 from .options import LockSpec
 
 _terms = attrgetter("ttl_s", "renew", "max_hold_s")
 
 
+def _of_claim(name: str) -> Any:
+    return property(attrgetter(f"claim_state.{name}"))
+
+
 class StickyUse:
     """One acquisition of a sticky lock. Many of them can share one lease."""
 
-    __slots__ = (
-        "abandoned_watch", "claim_state", "handle", "is_ending", "kept_lease", "leaves_lease", "life", "mailbox", "over"
-    )  # fmt: skip
+    __slots__ = ("claim_state", "handle", "is_ending", "kept_lease", "leaves_lease", "life", "mailbox", "over", "users")
 
     kept_lease: KeptLease
     mailbox: Mailbox
     claim_state: ClaimState
+
+    # In all this, a use reads as its claim does.
+    turnstile, claim, token, why = map(_of_claim, ("turnstile", "claim", "token", "why"))
+    deadline, hold_until, renews, max_hold_s = map(_of_claim, ("deadline", "hold_until", "renews", "max_hold_s"))
+    wanted, unsure, watchers = map(_of_claim, ("wanted", "unsure", "watchers"))
 
     def __init__(self) -> None:
         # Empty while the lock is being acquired or held, and otherwise "not begun", "released" or "given up".
@@ -43,59 +53,23 @@ class StickyUse:
         self.leaves_lease = False
         self.handle: object = None  # a weak reference to the user's lease, whose callback ends this use
         self.life: LeaseLife | None = None
-        # Set if the holder ends without a release. It warns if other clients wait.
-        self.abandoned_watch: ClaimObserver | None = None
+        self.users: set[Strand] = set()
 
     @property
     def ended(self) -> str:
         return self.over or self.claim_state.ended
 
     @property
-    def why(self) -> str:
-        return self.claim_state.why
-
-    @property
-    def turnstile(self) -> Turnstile:
-        return self.claim_state.turnstile
-
-    @property
-    def token(self) -> int:
-        return self.claim_state.token
-
-    @property
-    def deadline(self) -> float:
-        return self.claim_state.deadline
-
-    @property
-    def hold_until(self) -> float:
-        return self.claim_state.hold_until
+    def on_lost(self) -> list[Callable[[], object]]:
+        return [] if self.over else self.claim_state.on_lost
 
     def is_over(self, now: float) -> bool:
         return self.claim_state.is_over(now)
 
-    @property
-    def renews(self) -> bool:
-        return self.claim_state.renews
-
-    @property
-    def max_hold_s(self) -> float | None:
-        return self.claim_state.max_hold_s
-
-    @property
-    def wanted(self) -> bool:
-        return self.claim_state.wanted
-
-    @property
-    def unsure(self) -> bool:
-        return self.claim_state.unsure
-
-    @property
-    def on_lost(self) -> list[Callable[[], object]]:
-        return [] if self.over else self.claim_state.on_lost
-
-    @property
-    def end_mailboxes(self) -> list[Mailbox]:
-        return self.claim_state.end_mailboxes
+    def released_copy(self) -> StickyUse:
+        copy = StickyUse()
+        copy.kept_lease, copy.claim_state, copy.over = self.kept_lease, self.claim_state, "released"
+        return copy
 
 
 class KeptLease:
@@ -145,21 +119,17 @@ class KeptLease:
                 self.yield_at = min(self.yield_at, self._session.runtime.now() + (self.spec.batch_s or 0.0))
                 if self.user is None:
                     self.schedule_release(claim_state)
-            user = self.user
-        if user is not None and user.abandoned_watch is not None:
-            user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
         """Return whether the lease is unused and due. If so, forget it: the caller must release it."""
         with self._session.mutex:
-            claim_state.release_at = NEVER_S
             if (
                 self.claim_state is not claim_state
                 or self.user is not None
                 or self._session.runtime.now() < self.yield_at
             ):
                 return False
-            self._pass_on(None)
+            self._pass_on(None, None)
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
@@ -167,8 +137,8 @@ class KeptLease:
         with self._session.mutex:
             if self.claim_state is not claim_state:
                 return
-            if self.user is None or getattr(self.user, "claim_state", None) is claim_state:
-                self._pass_on(None)
+            if (user := self.user) is None or getattr(user, "claim_state", None) is claim_state:
+                self._pass_on(user, None)
             else:
                 self.drop()
 
@@ -182,32 +152,33 @@ class KeptLease:
                 if not use.leaves_lease:
                     return claim_state  # whose release raises `LeaseLost` if the lease was lost
                 if self.user is None and self.claim_state is claim_state:
-                    self._pass_on(claim_state)  # the interrupted call may not have scheduled its release
+                    self._pass_on(None, claim_state)  # the interrupted call may not have scheduled its release
                 use.over = "released"
                 return None
             use.leaves_lease = self._may_stay(claim_state)
             if not use.leaves_lease:
-                self._pass_on(None)
+                self._pass_on(use, None)
                 return claim_state
-            claim_state.hold_until = NEVER_S
+            claim_state.keep()
+            claim_state.users = set()
             if claim_state.on_lost:
                 claim_state.on_lost = []
             # The next line may give the lease to another thread or task, whose events are its own.
             claim_state.life = None
-            self._pass_on(claim_state)
+            self._pass_on(use, claim_state)
             use.over = "released"
         if use.life is not None:
             use.life.step("released", claim_state.turnstile, claim_state.claim, claim_state.token)
-        for mailbox in tuple(claim_state.end_mailboxes):
-            mailbox.post(Signal(model.NUDGE))
+        if claim_state.watchers:
+            nudge(claim_state.watchers)
         return None
 
     def _may_stay(self, claim_state: ClaimState) -> bool:
         """Return whether a lease can be kept after its present use."""
         now = self._session.runtime.now()
-        is_extended = claim_state.extenders is not None  # so it no longer ends as its options say
         is_over = claim_state.ended or claim_state.is_over(now)
-        return self.claim_state is claim_state and now < self.yield_at and not (is_extended or is_over)
+        # An extended lease no longer ends as its options say.
+        return self.claim_state is claim_state and now < self.yield_at and not (claim_state.is_extended or is_over)
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
         """End a failed attempt. Return its claim if that cannot be reused: the caller must withdraw it."""
@@ -218,18 +189,18 @@ class KeptLease:
                 # leak.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
-                    self._pass_on(None)
+                    self._pass_on(use, None)
                     return unkept or claim_state
                 use.leaves_lease = True
-                self._pass_on(claim_state)
+                self._pass_on(use, claim_state)
             else:
                 with contextlib.suppress(ValueError):
                     self.queue.remove(use)
             use.over = "given up"
             return None
 
-    def _pass_on(self, claim_state: ClaimState | None) -> None:
-        """Give the turn to the next waiter, with the lease ``claim_state``. With None, it must get a new lease."""
+    def _pass_on(self, user: StickyUse | None, claim_state: ClaimState | None) -> None:
+        """Give the turn of ``user`` to the next waiter, with the lease ``claim_state``, or else to get a new one."""
         if claim_state is None:
             self.drop()
         queue = self.queue
@@ -237,6 +208,9 @@ class KeptLease:
             queue.popleft()
         if queue:
             queue[0].mailbox.post(Signal(model.NUDGE))
+        if self.user is not user:  # a signal handler, which passes the mutex, has taken a turn that was free
+            return
+        if queue:
             self.user = queue[0]
             queue.popleft()
             return
@@ -248,10 +222,8 @@ class KeptLease:
         elif claim_state.renews and not self.was_kept:
             # Some engines say that a lease is wanted only after a renewal.
             self.was_kept = True
-            claim_state.due = min(claim_state.due, self._session.runtime.now())
-            self._session.renewer.reschedule(claim_state)
+            self._session.renewer.hurry(claim_state, self._session.runtime.now())
 
     def schedule_release(self, claim_state: ClaimState) -> None:
         """Have the renewer release the lease at ``yield_at``, unless it is in use by then."""
-        claim_state.release_at = self.yield_at
-        self._session.renewer.reschedule(claim_state)
+        self._session.renewer.carry_out(claim_state, claim_state.keep_until(self.yield_at))

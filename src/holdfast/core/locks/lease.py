@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Literal, NoReturn, TypeVar
+from functools import partial
+from typing import Any, Literal, NamedTuple, NoReturn, Self, TypeVar
 
-from ..._util.exits import ThreadCallback
 from ..._util.pickling import OneInProcess
-from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
+from ...errors import AcquireTimeout, LeaseLost, Misuse
 from ...model import NEVER_S, State
-from ..claim_state import ClaimState
-from ..session import Session, lost_message
+from ..claim_state import ClaimState, lost_message
+from ..listeners import nudge
+from ..session import Session
 from .claimants import report_wait
 from .options import LockSpec, check_timeout, deadline
 from .waiting import Strategy, timeout_of
@@ -40,12 +41,8 @@ async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy,
             if session.runtime.now() >= give_up_at:
                 raise timeout_of(claim_state)
             await strategy.take(session, claim_state, give_up_at)
-    except HoldfastError:
-        # The leave is tried once, so as not to delay the caller, and then in the background.
-        await session.undo(claim_state, 0.0)
-        raise
-    except BaseException:
-        await session.undo(claim_state)
+    except BaseException as error:
+        await session.undo_after(claim_state, error)
         raise
     session.mark_held(claim_state)
     if claim_state.waited:
@@ -56,11 +53,8 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
     """Acquire a lock without waiting. Return False if the lock is taken."""
     try:
         status = await session.enter(claim_state, nowait=True)
-    except HoldfastError:
-        await session.undo(claim_state, 0.0)
-        raise
-    except BaseException:
-        await session.undo(claim_state)
+    except BaseException as error:
+        await session.undo_after(claim_state, error)
         raise
     if status.state is not State.ADMITTED:
         claim_state.handle = None
@@ -73,29 +67,18 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
     return True
 
 
-def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Return the caller's lease, and whether it must be released now. Raises `Misuse` if the caller has none."""
-    try:
-        return session.held_leases.pop(spec.key, block)
-    except KeyError:
-        raise Misuse(
-            f"this thread or task does not hold {spec.turnstile.address}; to release "
-            "a lock that another thread or task holds, call release() on its lease object"
-        ) from None
-
-
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
     """Choose how to wait for the lock ``spec``. Raises `Misuse` if the caller would certainly wait for itself."""
     held = session.held_leases
-    own = held.stuck_leases(spec.key, for_ever=timeout_s is None)
-    other_side = held.stuck_leases(spec.other_side, for_ever=timeout_s is None) if spec.other_side else []
+    own = held.stuck(spec.key, for_ever=timeout_s is None)
+    other_side = held.stuck(spec.other_side, for_ever=timeout_s is None) if spec.other_side else []
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
     if not in_block and timeout_s == 0:
         return spec.strategy  # like `try_acquire`, this only asks whether the lock is free
     # Outside a `with` statement, the caller may wait for a lease that expires, for example with renewal turned off.
-    if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
+    if not in_block and any(one.lease._ends_by_itself for one in [*own, *other_side]):
         return spec.strategy
     if other_side and spec.weight == 1:
         way_out = (
@@ -110,7 +93,9 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     elif (len(own) + 1) * spec.weight > spec.turnstile.capacity:
         way_out = "and would wait for itself: release it first; reentrant=True lets the same work acquire it again"
     else:
-        return _ReadAgain() if spec.other_side else spec.strategy
+        return _ReadAgain(spec.strategy, partial(held.may_have_moved, own)) if spec.other_side else spec.strategy
+    if held.may_have_moved([*own, *other_side]):
+        return spec.strategy
     error = Misuse if in_block or timeout_s is None else _CertainTimeout
     raise error(f"this thread or task already holds {spec.turnstile.address} {way_out}")
 
@@ -119,18 +104,24 @@ class _CertainTimeout(Misuse, AcquireTimeout):
     """A wait for oneself in ``acquire(timeout_s)``, whose caller may be prepared only for a timeout."""
 
 
-class _ReadAgain:
+class _ReadAgain(NamedTuple):
     """The strategy for a read lock that the caller holds already. It tries once, since a waiting writer would
     deadlock.
     """
 
+    otherwise: Strategy
+    may_wait: Callable[[], bool]
+
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
+        if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
+            return
+        if not self.may_wait():
             raise Misuse(
                 f"this thread or task already holds {claim_state.turnstile.address} for reading, and a writer "
                 "is waiting, so acquiring the read lock again would deadlock; create the lock with "
                 "reentrant=True to allow nested reads"
             )
+        await self.otherwise.take(session, claim_state, deadline)
 
 
 def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
@@ -158,20 +149,60 @@ def hand_out(lease: L) -> L:
 class LeaseBase(OneInProcess):
     """A lease on a lock, which its holder uses to renew and release it."""
 
-    __slots__ = ("__weakref__", "_claim_state", "_on_unsure", "_session")
+    __slots__ = ("__weakref__", "_claim_state", "_first", "_on_unsure", "_session", "_shares")
+
+    _first: LeaseBase
 
     def __init__(self, session: Session, claim_state: ClaimState, on_unsure: str = "pass") -> None:
-        self._session = session
-        self._claim_state = claim_state
-        self._on_unsure = on_unsure
-        session.watch_handle(claim_state, self)
+        self._session, self._claim_state, self._on_unsure = session, claim_state, on_unsure
+        self._shares = [id(self)]
+        """The ids of the unreleased lease objects of this claim. A reentrant lock adds one for each acquisition."""
+        self._release_if_collected()
+        claim_state.users.add(session.runtime.strand())
+
+    def _release_if_collected(self) -> None:
+        self._session.watch_handle(self._claim_state, self)
 
     def _held_claim_state(self) -> ClaimState:
         return self._claim_state
 
+    def _note_user(self) -> None:
+        self._claim_state.users.add(self._session.runtime.strand())
+
+    def _twin(self) -> Self:
+        """Return a lease object for another acquisition of this claim. It counts once it has made its `_join`."""
+        twin = object.__new__(type(self))
+        twin._session, twin._claim_state, twin._on_unsure = self._session, self._claim_state, self._on_unsure
+        # The first object must stay, since its collection would release the claim.
+        twin._shares, twin._first = self._shares, getattr(self, "_first", self)
+        return twin
+
+    def _join(self, outer: Self) -> bool:
+        """Share the claim with ``outer``. Return False if that is being released, or other work has come between."""
+        # Add first and look then, while a release takes out first and looks then. So one sees the other.
+        self._shares.append(id(self))
+        if self._shares[-2:] == [id(outer), id(self)]:
+            return True
+        self._give_up()
+        return False
+
+    def _let_go(self) -> bool:
+        """End this acquisition. Return False if another one still has the claim, which must then stay."""
+        shares = self._shares
+        try:  # noqa: SIM105 (faster)
+            shares.remove(id(self))
+        except ValueError:  # a second release takes out nobody else
+            pass
+        if not shares or not self.is_held:
+            return not shares or self.state == "LOST"
+        self._claim_state = self._claim_state.released_copy()
+        nudge(self._claim_state.watchers)
+        return False
+
     def _give_up(self) -> None:
         """Release in the background a lease that was acquired, but never reached the application."""
-        self._session.renewer.release_unused(self._claim_state)
+        if self._let_go():
+            self._session.renewer.release_unused(self._claim_state)
 
     @property
     def name(self) -> str:
@@ -242,7 +273,8 @@ class LeaseBase(OneInProcess):
 
     def on_lost(self, callback: Callable[[], Any]) -> None:
         """Call the function ``callback`` once when the lease is lost, or now if that has happened."""
-        self._claim_state.on_lost.append(ThreadCallback(callback))
+        self._note_user()
+        self._claim_state.on_lost.append(callback)
         if self._claim_state.ended == "lost":
             self._session.renewer.run_lost_callbacks(self._claim_state)
 
@@ -262,11 +294,12 @@ async def wait_lost(session: Session, claim_state: ClaimState, timeout_s: float 
     """Wait until a lease is released or lost, for at most ``timeout_s`` seconds. Return True only if it was lost."""
     until = deadline(session.runtime, timeout_s)
     mailbox = session.runtime.mailbox()
-    claim_state.end_mailboxes.append(mailbox)
+    claim_state.users.add(session.runtime.strand())
+    claim_state.watchers.append(mailbox)
     try:
         while not claim_state.ended:
             if await session.runtime.wait_signal(mailbox, until) is None:
                 break
     finally:
-        claim_state.end_mailboxes.remove(mailbox)
+        claim_state.watchers.remove(mailbox)
     return claim_state.ended == "lost"

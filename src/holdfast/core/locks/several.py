@@ -12,11 +12,10 @@ from typing import Any, Generic, TypeVar
 
 from ...contract import Capabilities
 from ...errors import AcquireTimeout, LeaseLost, Misuse, shown
-from ...model import NEVER_S, State, check_name
-from ..claim_state import ClaimState
+from ...model import State, check_name
+from ..claim_state import ClaimState, lost_message
 from ..engine_client import REQUESTS_AT_ONCE
-from ..lease_holder import Acquisition
-from ..session import Session, lost_message
+from ..session import Session
 from . import lease as leases
 from .claimants import REPORT_AFTER_S
 from .lease import LeaseBase
@@ -44,7 +43,6 @@ class Gathering(Generic[L]):
 
     def __init__(self, session: Session, specs: Sequence[LockSpec], new_lease: Callable[..., L]) -> None:
         self.leases: list[L] = []
-        self.acquisitions: list[Acquisition] = []
         self._session, self._specs, self._new_lease = session, specs, new_lease
         self._claim_states: list[ClaimState] = []
 
@@ -98,55 +96,35 @@ class Gathering(Generic[L]):
         going = self._claim_states[count:]
         await self._session.release_many([one for one in going if one.admitted])
         for claim_state in going:
-            if not claim_state.admitted and not claim_state.ended:
-                self._session.undo_later(claim_state)
+            self._session.renewer.release_unused(claim_state)
         del self._claim_states[count:], self.leases[count:]
 
     def give_up(self) -> None:
         """Release in the background whatever is left, even if an interrupt strikes in the hook of one lock."""
         with ExitStack() as each:
-            for claim_state in reversed(self._claim_states):
-                if claim_state.admitted:
-                    each.callback(self._session.renewer.release_unused, claim_state)
-                elif not claim_state.ended:
-                    each.callback(self._session.undo_later, claim_state)
-
-    def spare_reentered(self) -> None:
-        """Leave each lease that a reentrant lock has acquired again to that lock's release."""
-        for one in self.acquisitions:
-            if one.is_open and sum(other.lease is one.lease for other in one.holder.held.get(one.key, ())) > 1:
-                one.holder.forget(one)
-                self._claim_states.remove(one.lease._claim_state)
+            for lease in reversed(self.leases):
+                each.callback(lease._give_up)  # pyright: ignore[reportPrivateUsage]
 
     async def release(self) -> None:
         """Release all locks with one round trip. Raises `LeaseLost` afterwards if one of them was lost."""
         try:
-            for claim_state in await self._session.release_many(self._claim_states):
-                claim_state.ended, claim_state.why = "lost", "the engine no longer had it when it was released"
+            # A lease that a reentrant lock has acquired again is left to that lock's release.
+            going = [lease._claim_state for lease in self.leases if lease._let_go()]  # pyright: ignore[reportPrivateUsage]
+            await self._session.release_many(going)
         finally:
             self.give_up()
-        for claim_state in self._claim_states:
+        for claim_state in going:
             if claim_state.ended == "lost":
                 raise LeaseLost(lost_message(claim_state))
 
 
-def pop_held(session: Session, block: object) -> Any:
-    """Return the leases of the ``with`` statement of ``block`` that is ending."""
-    try:
-        return session.held_leases.pop(KEY, block)[0]
-    except KeyError:
-        raise Misuse(f"no `with` block of {block!r} is open") from None
-
-
 def _limit(session: Session, claim_state: ClaimState, spec: LockSpec) -> None:
     """Let ``renew`` and ``max_hold_s`` count from now."""
-    helper = session.renewer.helper
-    if spec.max_hold_s is not None:
-        claim_state.max_hold_s, claim_state.hold_until = spec.max_hold_s, session.runtime.now() + spec.max_hold_s
-        session.renewer.reschedule(claim_state)
-    if not spec.renew:
-        claim_state.renews = False
-        if claim_state.due > session.runtime.now() + REPORT_AFTER_S:  # the report of a wait stays due
-            claim_state.due = NEVER_S
+    now, helper = session.runtime.now(), session.renewer.helper
+    if spec.max_hold_s is not None or not spec.renew:
+        # The report of a wait stays due.
+        session.renewer.carry_out(
+            claim_state, claim_state.limit(now, spec.renew, spec.max_hold_s, now + REPORT_AFTER_S)
+        )
     if helper is not None:
         (helper.update if spec.renew else helper.drop)(claim_state)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import weakref
+from typing import cast
 
 from ..._util import forks
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
@@ -19,7 +20,7 @@ from ..session import Session
 from . import lease as leases
 from .kept_lease import KeptLease, StickyUse
 from .lease import LeaseBase
-from .options import LockSpec, check_timeout
+from .options import LockSpec, deadline, timeout_until
 
 MOST_KEPT = 1024
 """The most leases that a client keeps while nobody uses them. Each is renewed, so beyond this the oldest is
@@ -46,49 +47,43 @@ class StickyLeases:
             now = self.now()
             if now >= kept.yield_at or not _lasts(claim_state, now) or not kept.suits(spec):
                 return False
-            use.kept_lease, use.claim_state, use.over = kept, claim_state, ""
-            claim_state.release_at = NEVER_S
-            kept.user = use
-        if claim_state.max_hold_s is not None:
-            claim_state.hold_until = now + claim_state.max_hold_s
-            self.session.renewer.reschedule(claim_state)
+            # A signal handler passes the mutex, and may have taken the lease during these calls. It cannot come between
+            # the next three lines, which have none.
+            if kept.user is not None or kept.claim_state is not claim_state:
+                return False
+            use.kept_lease, use.claim_state, use.over, kept.user = kept, claim_state, "", use
+            claim_state.users = use.users
+        if effects := claim_state.use(now):
+            self.session.renewer.carry_out(claim_state, effects)
         if self.session.hooks:
             claim_state.life = use.life = self.session.new_life()
             claim_state.report("held")
         return True
 
-    async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire a sticky lock for ``use``. Raises `AcquireTimeout`, `Unavailable` or `Misuse`."""
-        check_timeout(timeout_s)
-        deadline = NEVER_S if timeout_s is None else self.now() + timeout_s
+    async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None, *, waits: bool = True) -> bool:
+        """Acquire a sticky lock for ``use``. Return False if it is taken, or if this ``waits``, raise as any lock."""
+        until = deadline(self.session.runtime, timeout_s if waits else None)
         use.life = self.session.new_life()
         try:
-            if not self._join(use, spec):
-                await self._wait(use, spec, deadline)
-            if not await self._take_kept(use, spec, deadline):
-                claim_state = await self._new_claim_state(use, spec, deadline)
-                left_s = None if deadline == NEVER_S else max(0.0, deadline - self.now())
-                await leases.acquire(self.session, claim_state, spec.strategy, left_s)
+            if not (is_held := self._join(use, spec, waits)) and waits:
+                await self._wait(use, spec, until)
+                is_held = True
+            if is_held and not await self._take_kept(use, spec, until):
+                claim_state = await self._new_claim_state(use, spec, until)
+                if waits:
+                    await leases.acquire(
+                        self.session, claim_state, spec.strategy, timeout_until(self.session.runtime, until)
+                    )
+                else:
+                    is_held = await leases.try_acquire(self.session, claim_state)
         except BaseException:
             await self._cancel(use, spec, "gave_up")
             raise
-
-    async def try_acquire(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Acquire a sticky lock for ``use`` without waiting, and return whether that succeeded."""
-        use.life = self.session.new_life()
-        try:
-            acquired = self._join(use, spec, waits=False) and (
-                await self._take_kept(use, spec, NEVER_S)
-                or await leases.try_acquire(self.session, await self._new_claim_state(use, spec, NEVER_S))
-            )
-        except BaseException:
-            await self._cancel(use, spec, "gave_up")
-            raise
-        if not acquired:
+        if not is_held:
             await self._cancel(use, spec, "refused")
-        return acquired
+        return is_held
 
-    def _join(self, use: StickyUse, spec: LockSpec, waits: bool = True) -> bool:
+    def _join(self, use: StickyUse, spec: LockSpec, waits: bool) -> bool:
         with self.session.mutex:
             kept = self._kept.get(spec.key)
             if kept is None:
@@ -102,11 +97,11 @@ class StickyLeases:
                 kept.queue.append(use)
             return False
 
-    async def _wait(self, use: StickyUse, spec: LockSpec, deadline: float) -> None:
-        """Wait behind this client's other threads or tasks. Raises `AcquireTimeout` at ``deadline``."""
+    async def _wait(self, use: StickyUse, spec: LockSpec, until: float) -> None:
+        """Wait behind this client's other threads or tasks. Raises `AcquireTimeout` at ``until``."""
         self._report(use, spec, "waiting")
         while not self._is_user(use):
-            if await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, deadline) is None:
+            if await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, until) is None:
                 raise AcquireTimeout(
                     f"{spec.turnstile.address} was not free in time: another thread or task of this client holds it"
                 )
@@ -120,7 +115,7 @@ class StickyLeases:
         if use.life is not None:
             use.life.step(step, spec.turnstile, Claim("", spec.weight, spec.ttl_s), 0)
 
-    async def _take_kept(self, use: StickyUse, spec: LockSpec, deadline: float) -> bool:
+    async def _take_kept(self, use: StickyUse, spec: LockSpec, until: float) -> bool:
         kept, now = use.kept_lease, self.now()
         with self.session.mutex:
             claim_state, must_go = kept.claim_state, now >= kept.yield_at or not kept.suits(spec)
@@ -133,24 +128,24 @@ class StickyLeases:
             return False
         if not usable and not must_go:
             with contextlib.suppress(HoldfastError):
-                status = await self.session.renew_one(claim_state, deadline)
+                status = await self.session.renew_one(claim_state, until)
                 usable = status.state is State.ADMITTED and not claim_state.ended
                 if usable:
                     kept.keep(claim_state)
         if usable:
-            claim_state.life = use.life
+            claim_state.life, claim_state.users = use.life, use.users
             self.session.mark_held(claim_state)
         else:
             with contextlib.suppress(LeaseLost):
                 await self.session.release(claim_state)
         return usable
 
-    async def _new_claim_state(self, use: StickyUse, spec: LockSpec, deadline: float) -> ClaimState:
+    async def _new_claim_state(self, use: StickyUse, spec: LockSpec, until: float) -> ClaimState:
         if not self.session.listening:
             # Only a signal tells that another client wants the lock.
-            await self.session.listen(deadline)
+            await self.session.listen(until)
         claim_state = leases.new_claim_state(self.session, spec)
-        use.claim_state, claim_state.life = claim_state, use.life
+        use.claim_state, claim_state.life, claim_state.users = claim_state, use.life, use.users
         use.kept_lease.spec = spec
         # This comes before the request: the claim may be admitted just as Ctrl-C interrupts, and must then be released.
         use.kept_lease.keep(claim_state)
@@ -189,9 +184,11 @@ class StickyBase(LeaseBase):
     _claim_state: StickyUse  # type: ignore[assignment]
 
     def __init__(self, session: Session, use: StickyUse, on_unsure: str = "pass") -> None:
-        self._session, self._claim_state, self._on_unsure = session, use, on_unsure
+        super().__init__(session, cast(ClaimState, use), on_unsure)
+
+    def _release_if_collected(self) -> None:
         # Unlike `__del__`, this runs no code after a release. Python would swallow a time limit or Ctrl-C there.
-        use.handle = weakref.ref(self, functools.partial(_abandon, session, use))
+        self._claim_state.handle = weakref.ref(self, functools.partial(_abandon, self._session, self._claim_state))
 
     @property
     def token(self) -> int:
@@ -209,7 +206,8 @@ class StickyBase(LeaseBase):
         return self._claim_state.is_ending
 
     def _give_up(self) -> None:
-        _abandon(self._session, self._claim_state)
+        if self._let_go():
+            _abandon(self._session, self._claim_state)
 
     def _end_use(self) -> ClaimState | None:
         try:

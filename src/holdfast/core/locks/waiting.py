@@ -78,29 +78,30 @@ class Queue:
             status = await session.renew_one(claim_state, deadline)
 
 
-async def _retry(session: Session, claim_state: ClaimState, deadline: float, pauses: _Pauses) -> None:
-    """Try to acquire the lock again and again, without queueing. Raises `AcquireTimeout` if that takes too long."""
-    attempt, warn_at = 0, session.own_waits.warn_at(claim_state.turnstile, claim_state.claim.weight)
-    while (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
-        left_s = deadline - session.runtime.now()
-        if left_s <= 0:
-            raise timeout_of(claim_state)
-        claim_state.report("waiting")
-        if warn_at < NEVER_S and session.runtime.now() >= warn_at:
-            warn_at = NEVER_S
-            session.own_waits.warn(claim_state.turnstile, claim_state.claim.weight)
-        await session.runtime.sleep(min(left_s, pauses.pause_s(attempt, session.runtime.random())))
-        attempt += 1
+class _Retrying:
+    __slots__ = ()
 
+    async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
+        """Try to acquire the lock again and again, without queueing. Raises `AcquireTimeout` at ``deadline``."""
+        attempt, warn_at = 0, session.own_waits.warn_at(claim_state.turnstile, claim_state.claim.weight)
+        while (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
+            left_s = deadline - session.runtime.now()
+            if left_s <= 0:
+                raise timeout_of(claim_state)
+            claim_state.report("waiting")
+            if warn_at < NEVER_S and session.runtime.now() >= warn_at:
+                warn_at = NEVER_S
+                session.own_waits.warn(claim_state.turnstile, claim_state.claim.weight)
+            await session.runtime.sleep(min(left_s, self.pause_s(attempt, session.runtime.random())))
+            attempt += 1
 
-class _Pauses(Protocol):
     def pause_s(self, attempt: int, random: float) -> float:
         """Return how many seconds to sleep after a failed attempt to acquire a lock."""
-        ...
+        return 0.0
 
 
 @dataclass(frozen=True, slots=True)
-class Spin:
+class Spin(_Retrying):
     """A way to wait for a lock: try again at once (a busy wait).
 
     On an idle machine, this notices a free lock soonest. But it is costly and unfair:
@@ -111,15 +112,9 @@ class Spin:
     - There is no queue, so some clients wait ten times as long as others.
     """
 
-    async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        await _retry(session, claim_state, deadline, self)
-
-    def pause_s(self, attempt: int, random: float) -> float:
-        return 0.0
-
 
 @dataclass(frozen=True, slots=True)
-class Poll:
+class Poll(_Retrying):
     """A waiting strategy that tries to acquire the lock again every ``interval_s`` seconds.
 
     At an interval of 0.1 s, each waiting client uses 0.3 % of a CPU core. On average, it notices a free lock after half
@@ -136,15 +131,12 @@ class Poll:
                 "a pause, use Spin() instead of Poll()"
             )
 
-    async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        await _retry(session, claim_state, deadline, self)
-
     def pause_s(self, attempt: int, random: float) -> float:
         return self.interval_s
 
 
 @dataclass(frozen=True, slots=True)
-class Backoff:
+class Backoff(_Retrying):
     """A strategy for waiting for a lock: retry after random pauses that grow (exponential backoff with full jitter).
 
     The upper limit of a pause starts at ``first_s`` seconds, and doubles until it reaches ``most_s``.
@@ -164,9 +156,6 @@ class Backoff:
                 f"first_s must be above 0 and no greater than most_s, not first_s={self.first_s!r}, "
                 f"most_s={self.most_s!r}; the backoff's pauses grow from first_s to most_s seconds"
             )
-
-    async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        await _retry(session, claim_state, deadline, self)
 
     def pause_s(self, attempt: int, random: float) -> float:
         return min(self.most_s, self.first_s * 2.0 ** min(attempt, 30)) * random

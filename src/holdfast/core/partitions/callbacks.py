@@ -121,7 +121,7 @@ class PartitionCallbacks(Generic[L]):
 
     def leave(self) -> None:
         # Leaving waits for the loop over `events()`, which would deadlock if that loop is the caller.
-        self._reader_left = self._reader is self._runtime.local_values()
+        self._reader_left = self._reader is self._runtime.strand()
 
     def close(self) -> None:
         """End the stream of events, once the member has left."""
@@ -176,7 +176,7 @@ class PartitionCallbacks(Generic[L]):
     async def read(self, until: float) -> PartitionEvent[L] | None:
         """Mark the last event as handled, and return the next; None if the stream is closed or ``until`` passes."""
         assert self._stream is not None
-        self._reader = self._runtime.local_values()
+        self._reader = self._runtime.strand()
         if self._current is not None:
             self._finished.append(self._current)
             self._current = None

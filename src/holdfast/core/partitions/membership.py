@@ -217,8 +217,7 @@ class Membership:
         due = min((one.due for one in claim_states), default=0.0)
         for one in claim_states:
             if one.due > due:
-                one.due = due
-                session.renewer.reschedule(one)
+                session.renewer.hurry(one, due)
 
     async def undo(self) -> None:
         """Withdraw the claim after a failed attempt to join."""

@@ -211,7 +211,7 @@ class ShareBase(Generic[L]):
         for claim_id, (partition, claim_state) in list(self._entering.items()):
             if partition not in want:
                 del self._entering[claim_id]
-                self._session.undo_later(claim_state)
+                self._session.renewer.drop(claim_state)
         missing = sorted(want - {partition for partition, _ in self._entering.values()} - self._held.keys())
         await self._enter(missing[:ENTER_BATCH])
         await self._hand_over()
@@ -255,7 +255,7 @@ class ShareBase(Generic[L]):
             statuses = await session.enter_many(claim_states)
         except BaseException:
             for claim_state in claim_states:
-                session.undo_later(claim_state)
+                session.renewer.drop(claim_state)
             raise
         for partition, claim_state, status in zip(partitions, claim_states, statuses, strict=True):
             if status.state is State.ADMITTED:
@@ -276,7 +276,7 @@ class ShareBase(Generic[L]):
                 # Only the claims in `claim_states` get signals. Any other would wait for ever.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
-                    self._session.undo_later(claim_state)
+                    self._session.renewer.drop(claim_state)
                 raise
         if state is not State.WAITING:
             del self._entering[signal.key]
@@ -292,6 +292,7 @@ class ShareBase(Generic[L]):
         held = self._held[partition] = HeldPartition(
             partition, claim_state, self._make_lease(partition, claim_state), "assigning"
         )
+        claim_state.users.clear()  # this background loop is no work of the application
         self._assigner.transfers.arrived(partition)
         self._callbacks.notify(held)
         self._report_change()
@@ -333,14 +334,14 @@ class ShareBase(Generic[L]):
         for held in going:
             del self._held[held.partition]
         if going:
-            await self._session.release_many([held.claim_state for held in going])
+            await self._session.release_many([held.claim_state for held in going], reports_first=True)
             self._report_change()
 
     async def _hand_over_all(self) -> None:
         closing = self._session.renewer.closing
         if not closing:
             for _, claim_state in self._entering.values():
-                self._session.undo_later(claim_state)
+                self._session.renewer.drop(claim_state)
             self._revoke(list(self._held))
             await self._hand_over()
             if self._held:

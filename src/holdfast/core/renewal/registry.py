@@ -1,16 +1,18 @@
-"""Keeps track of a client's claims, and of how each ends."""
+"""Keeps track of a client's claims, and carries out the effects of their events."""
 
 from __future__ import annotations
 
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from ... import model
-from ..._runtime.interface import Mailbox, Runtime
+from ..._runtime.interface import Runtime
 from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal, State
-from ..claim_state import ClaimState, confirms
+from ..claim_state import LIVE, LOST, ClaimState, Effect, Effects
+from ..listeners import nudge
+from .due import DueRenewals
 from .helper import RenewalHelper
 from .log_lines import ClaimWarnings
 from .releases import BackgroundReleases
@@ -23,44 +25,39 @@ Each client draws its share once. So it renews its leases together, and at other
 
 
 class ClaimRegistry(ABC):
-    """The claims of one client."""
+    """The claims of one client, by their ids: ``claim_states`` are live, and ``unreleased`` are still to be left."""
 
     def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
         self.engine = engine
         self.runtime = runtime
         self.helper: RenewalHelper | None = None
+        self.session: Callable[[], object] = object
+        """A weak reference to the session, which the renewer's thread must not keep alive."""
         self.renew_share = RENEW_SHARE * (1 - JITTER + 2 * JITTER * runtime.random())
         self.claim_states: dict[str, ClaimState] = {}
         self.signals_missed_at = -NEVER_S  # signals that were sent before this time may have been missed
         self.closing = False
         self.warnings = ClaimWarnings(runtime.now)
-        self._by_session = engine.capabilities.ttl_s is not None
-        self._releases = BackgroundReleases(engine, runtime, patience_s, self._call_ended)
-        # The claims that have ended here, but that the engine may still have, by id.
+        self._renewals = DueRenewals(patience_s)
+        self._releases = BackgroundReleases(engine, runtime, patience_s, self.confirm_release, self._call_ended)
         self.unreleased = self._releases.claims
-        self.confirm_release = self._releases.confirm
         # An ordered set of the claims that must be scheduled anew.
         self._changed: dict[ClaimState, None] = {}
-        self._running = False
+        self._loop: object = None
+        self._was_cancelled = False
         self._mailbox = runtime.mailbox()
         self._wake_at = NEVER_S
+        self._does: dict[Effect, Callable[[ClaimState], None]] = {
+            effect: getattr(self, f"_{effect.name.lower()}") for effect in Effect
+        }
 
     @abstractmethod
-    async def _run(self) -> None:
-        """Run the renewer's loop."""
+    def _start(self) -> None:
+        """Start the renewer's loop."""
 
-    @abstractmethod
-    def _call_ended(self, claim_states: Iterable[ClaimState]) -> None: ...
-
-    def reschedule(self, claim_state: ClaimState) -> None:
-        """Have the loop schedule a claim anew, and start the loop if need be."""
-        if not self._running:
-            self.runtime.spawn(self._run(), "holdfast-renewer")
-            self._running = True
-        self._changed[claim_state] = None
-        if (wake_at := claim_state.wake_at) < self._wake_at:
-            self._wake_at = wake_at
-            self._mailbox.post(Signal(model.NUDGE))
+    def _call_ended(self, claim_states: Iterable[ClaimState]) -> None:
+        self._changed.update(dict.fromkeys(claim_states))
+        self.wake()
 
     def wake(self) -> None:
         now = self.runtime.now()
@@ -79,181 +76,154 @@ class ClaimRegistry(ABC):
         else:
             self.wake()
 
-    def acknowledge(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
-        """Update a claim state, and its deadline, from the reply to a request that was sent at ``sent``."""
-        claim_state.acknowledge(sent, status, self.renew_share)
-        if status.state is State.WAITING and sent < max(self.signals_missed_at, claim_state.check_signalled_at):
-            # Since this request was sent, signals may have been lost, or one has said that the reply is outdated.
-            claim_state.check_at = self.runtime.now()
+    def carry_out(self, claim_state: ClaimState, effects: Effects) -> None:
+        """Perform what an event has returned. What concerns the engine comes first, since a hook may be interrupted."""
+        for effect in effects:
+            self._does[effect](claim_state)
 
-    def handle_reply(self, claim_state: ClaimState, status: ClaimStatus, sent: float) -> None:
-        """Handle the reply to a renewal that was sent at ``sent``."""
+    # -- Events that several callers have
+
+    def handle_reply(self, claim_state: ClaimState, status: ClaimStatus, sent: float, *, is_own: bool = False) -> None:
+        """Take in the reply to a request that was ``sent`` then: a renewal, or else the caller's own."""
+        now = self.runtime.now()
         if status.state is State.GONE:
-            self.mark_gone(claim_state)
+            is_asking = is_own and not claim_state.admitted  # and so needs no signal to enter again
+            self.carry_out(claim_state, claim_state.refused(is_gone=True) if is_asking else claim_state.gone(now, sent))
             return
-        if claim_state.admitted and not confirms(status, claim_state.token):
-            # A reply may describe the time before the admission if its request was sent by then. Such a reply extends
-            # nothing, so the claim stays due and is asked about again.
-            if sent > claim_state.admitted_at:
-                self.mark_refuted(claim_state)
+        effects = claim_state.replied(sent, status, now, self.renew_share, self.signals_missed_at, is_own=is_own)
+        self.carry_out(claim_state, effects)
+        if status.wanted and effects and (status.state is State.ADMITTED or not is_own):
+            self.carry_out(claim_state, claim_state.is_wanted())
+
+    def handle_failure(self, claim_state: ClaimState, error: object, again_at: float, sent: float | None) -> None:
+        self.carry_out(claim_state, claim_state.renewal_failed(error, self.runtime.now(), again_at, sent))
+
+    def hurry(self, claim_state: ClaimState, due: float) -> None:
+        self.carry_out(claim_state, claim_state.hurry(due))
+
+    def lose(self, claim_state: ClaimState, why: str) -> None:
+        """End a lease as if it had expired, or have a waiter enter anew."""
+        self.carry_out(claim_state, claim_state.expire(self.runtime.now(), why))
+
+    def revoke(self, claim_state: ClaimState, why: str) -> None:
+        """End a lease as lost, and release it in the background."""
+        now = self.runtime.now()
+        self.carry_out(claim_state, claim_state.revoke(now, now, why))
+
+    def drop(self, claim_state: ClaimState, after_s: float = 0.0, why: str = "") -> None:
+        """End a claim unless it has ended, and leave its queue in the background ``after_s`` from now."""
+        now = self.runtime.now()
+        self.carry_out(claim_state, claim_state.drop(now, now + after_s, why))
+
+    def release_unused(self, claim_state: ClaimState) -> None:
+        """Release, in the background, a lease that no thread or task is using."""
+        if not claim_state.ended:
+            self.drop(claim_state)
+
+    def confirm_release(self, claim_state: ClaimState, was_there: bool = True) -> None:
+        self.carry_out(claim_state, claim_state.left(was_there=was_there))
+
+    # -- The effects
+
+    def _file(self, claim_state: ClaimState) -> None:
+        id, live, unreleased = claim_state.claim.id, self.claim_states, self.unreleased
+        while True:
+            phase, leave_at = claim_state.phase, claim_state.leave_at
+            if phase in LIVE:
+                live[id], claim_state.pin = claim_state, self.session()
+            else:
+                if claim_state.owes_leave:  # first, so that the end of the process finds it in one of the two
+                    unreleased[id], claim_state.pin = claim_state, self.session()
+                else:
+                    claim_state.pin = None
+                    self._changed.pop(claim_state, None)
+                    if unreleased.get(id) is claim_state:
+                        unreleased.pop(id, None)
+                if live.get(id) is claim_state:  # a client that attaches what it has detached has two with one id
+                    live.pop(id, None)
+            # Another thread's event may have come meanwhile, and may have been filed before this one.
+            if claim_state.phase is phase and claim_state.leave_at == leave_at:
+                return
+
+    def _schedule(self, claim_state: ClaimState) -> None:
+        if not (is_live := claim_state.phase in LIVE) and not claim_state.owes_leave:
             return
-        self.acknowledge(claim_state, sent, status)
+        # After a cancellation the event loop may be ending, and only a claim that is in use is worth a new task.
+        if self._loop is None and not self.closing and (is_live or not self._was_cancelled):
+            self._start()
+        self._changed[claim_state] = None
+        if (wake_at := claim_state.wake_at) < self._wake_at:
+            self._wake_at = wake_at
+            self._mailbox.post(Signal(model.NUDGE))
+
+    def _renew(self, claim_state: ClaimState) -> None:
+        self._renewals.add(claim_state)
+
+    def _leave(self, claim_state: ClaimState) -> None:
+        self._releases.add(claim_state)
+
+    def _offer(self, claim_state: ClaimState) -> None:
+        claim_state.mailbox.post(Signal(model.ADMITTED, claim_state.claim.id))
+
+    def _wake(self, claim_state: ClaimState) -> None:
+        claim_state.mailbox.post(Signal(model.GONE, claim_state.claim.id))
+
+    def _hold(self, claim_state: ClaimState) -> None:
+        if claim_state.under_way:  # it became due while it waited, and holders are renewed first
+            self._renewals.promote(claim_state)
+            self.wake()
+        if claim_state.max_hold_s is not None:
+            self._schedule(claim_state)
+        if claim_state.life is not None:
+            claim_state.report("held")
+            if claim_state.wanted:
+                claim_state.report("wanted")
+        if claim_state.renews and self.helper is not None:
+            self.helper.add(claim_state)
+
+    def _prolong(self, claim_state: ClaimState) -> None:
         if self.helper is not None:
             self.helper.update(claim_state)
-        if claim_state.extenders:
-            _nudge(claim_state.extenders)
-        if status.state is State.ADMITTED:
-            if claim_state.admitted:
-                claim_state.report("renewed")
-            else:
-                claim_state.mailbox.post(Signal(model.ADMITTED, claim_state.claim.id))
-        if status.wanted:
-            self.mark_wanted(claim_state)
+        if claim_state.is_extended:
+            nudge(claim_state.watchers)
+        claim_state.report("renewed")
 
-    def check_now(self, claim_state: ClaimState) -> None:
-        """Ask the engine about a waiting claim at once."""
-        if not claim_state.admitted:
-            claim_state.check_signalled_at = now = self.runtime.now()
-            if claim_state.deadline < NEVER_S:  # otherwise the reply to its enter is still to come
-                claim_state.check_at = now
-                self.reschedule(claim_state)
+    def _warn(self, claim_state: ClaimState) -> None:
+        self.warn("renewal of %s failed, retrying: %s", claim_state.turnstile.address, claim_state.trouble)
+        claim_state.report("unsure", claim_state.trouble)
 
-    def mark_wanted(self, claim_state: ClaimState) -> None:
-        """Record that other clients wait for a lock that this client holds."""
-        if not claim_state.wanted:
-            claim_state.wanted = True
-            claim_state.report("wanted")
+    def _want(self, claim_state: ClaimState) -> None:
+        claim_state.report("wanted")
         if claim_state.observer is not None:
             claim_state.observer.on_wanted(claim_state)
+        nudge(claim_state.watchers, model.WANTED)
 
-    def mark_unsure(self, claim_state: ClaimState, error: object) -> None:
-        """Record that a renewal failed. The lease is "unsure" until one succeeds."""
-        if not claim_state.unsure:
-            claim_state.unsure = True
-            self.warn("renewal of %s failed, retrying: %s", claim_state.turnstile.address, error)
-            claim_state.report("unsure", str(error))
-        if claim_state.ends_when_unsure and claim_state.admitted and claim_state.claim.id in self.claim_states:
-            self.lose(
-                claim_state,
-                f"a renewal failed ({error}), and on_unsure='stop' ends the leadership after any failed renewal",
-            )
-            self.release_later(claim_state, self.runtime.now())
+    def _yield(self, claim_state: ClaimState) -> None:
+        if claim_state.observer is not None and claim_state.observer.may_release(claim_state):
+            self.release_unused(claim_state)
 
-    def mark_gone(self, claim_state: ClaimState) -> None:
-        """Record that a lease has expired or was taken away."""
-        claim_state.first_sent = None
-        self.lose(
-            claim_state,
-            f"{self.engine.capabilities.engine} no longer has a record of the lease: it expired or was evicted",
-        )
-
-    def mark_refuted(self, claim_state: ClaimState) -> None:
-        """End a lease that the engine has contradicted, and take its claim out of the queue."""
-        engine = self.engine.capabilities.engine
-        self.lose(claim_state, f"{engine} did not confirm the lease: it was evicted, or forgotten in a failover")
-        now = self.runtime.now()
-        claim_state.deadline = now + claim_state.claim.ttl_s  # the engine has just renewed the claim
-        self.release_later(claim_state, now)
-
-    def remove(self, claim_state: ClaimState) -> bool:
-        """Stop renewing a claim, and return whether it was registered.
-
-        Of several threads only one gets True, and that one has to end the claim.
-        """
-        # A client that attaches what it has detached has two states with one id. The old one must not remove the new.
-        id = claim_state.claim.id
-        if self.claim_states.get(id) is not claim_state or self.claim_states.pop(id, None) is None:
-            return False
-        self._changed.pop(claim_state, None)
-        return True
-
-    def end(self, claim_state: ClaimState, how: str, why: str = "") -> None:
-        """Mark a claim as ended, and wake everything that waits for that.
-
-        ``how`` is "released", "lost", "given up" or "detached". ``why`` appears in error messages.
-        """
-        claim_state.ended, claim_state.why, claim_state.handle = how, why, None
+    def _end(self, claim_state: ClaimState) -> None:
+        claim_state.handle = None
         if self.helper is not None:
             self.helper.drop(claim_state)
         if claim_state.observer is not None:
             claim_state.observer.on_ended(claim_state)
-        if claim_state.end_mailboxes:
-            _nudge(claim_state.end_mailboxes)
-        if claim_state.extenders:
-            _nudge(claim_state.extenders)
+        if claim_state.watchers:
+            nudge(claim_state.watchers)
+        if claim_state.phase is LOST:  # also here, which is repeated after an interruption
+            self.run_lost_callbacks(claim_state)
         if claim_state.life is not None:
+            how = claim_state.ended
             step = "gave_up" if how == "given up" else how
-            claim_state.report("handed_over" if how == "released" and claim_state.wanted else step, why)
+            claim_state.report("handed_over" if how == "released" and claim_state.wanted else step, claim_state.why)
 
-    def lose(self, claim_state: ClaimState, why: str) -> None:
-        """Mark a claim as lost, and tell its holder or waiter. Do nothing if it has ended before."""
-        if not self.remove(claim_state):
-            return
-        # `Session.mark_held` may run at this moment. It sets `admitted` and then checks for removal; we remove and then
-        # read `admitted`. So at least one of the two sees the other's change.
-        if claim_state.admitted:
-            self.end_as_lost(claim_state, why)
-        else:
-            claim_state.mailbox.post(Signal(model.GONE, claim_state.claim.id))
-
-    def end_as_lost(self, claim_state: ClaimState, why: str) -> None:
-        """End a lease as lost, warn, and run its callbacks."""
-        # Mark the lease as lost first, so that a release at the same moment raises `LeaseLost`.
-        self.end(claim_state, "lost", why)
-        self.warn("lost %s: %s", f"{claim_state.turnstile.address} (token {claim_state.token})", why)
-        if self._by_session and claim_state.first_sent is not None:
-            # Such an engine keeps a claim as long as its client is connected.
-            self.release_later(claim_state, self.runtime.now())
-        elif self._may_be_anchored(claim_state) and claim_state.first_sent is not None:
-            # A copy is released, because the deadline has to go on saying when the lease ended.
-            left = ClaimState(claim_state.turnstile, claim_state.claim, self._mailbox, renews=False, max_hold_s=None)
-            left.unknown = claim_state.needs_tombstone
-            self.release_later(left, self.runtime.now())
+    def _tell(self, claim_state: ClaimState) -> None:
+        self.warn("lost %s: %s", f"{claim_state.turnstile.address} (token {claim_state.token})", claim_state.why)
         self.run_lost_callbacks(claim_state)
         claim_state.mailbox.post(Signal(model.LOST, claim_state.claim.id))
 
-    def _may_be_anchored(self, claim_state: ClaimState) -> bool:
-        return self.engine.capabilities.anchors_partitions and claim_state.turnstile.kind == "partition"
-
     def run_lost_callbacks(self, claim_state: ClaimState) -> None:
-        """Run each ``on_lost`` callback once."""
+        """Run each ``on_lost`` callback once, also if two threads come here."""
         with contextlib.suppress(IndexError):
             while True:
                 self.runtime.notify(claim_state.on_lost.pop(0))
-
-    def release_later(self, claim_state: ClaimState, due: float) -> None:
-        """Release a claim in the background at ``due``. Retry until the engine confirms it or the claim expires."""
-        if claim_state.deadline == NEVER_S:
-            claim_state.deadline = self.runtime.now() + claim_state.claim.ttl_s
-        capabilities = self.engine.capabilities
-        is_shared = self._may_be_anchored(claim_state) or not (capabilities.renewed_by_any or capabilities.tied)
-        if self._by_session or is_shared:
-            # The claim lives on the client's session, or on a lease that it shares with the client's other claims, and
-            # may never expire by itself. So keep retrying the release without a deadline.
-            claim_state.deadline = NEVER_S
-        claim_state.due = due
-        claim_state.check_at = claim_state.hold_until = claim_state.release_at = NEVER_S
-        claim_state.under_way = ""
-        self.unreleased[claim_state.claim.id] = claim_state
-        self.reschedule(claim_state)
-
-    def release_unused(self, claim_state: ClaimState) -> None:
-        """Release, in the background, a lease that no thread or task is using."""
-        now = self.runtime.now()  # before the claim is removed, so that an interrupt here loses nothing
-        if self.remove(claim_state):
-            self.end_and_release(claim_state, now)
-
-    def end_and_release(self, claim_state: ClaimState, due: float, why: str = "") -> None:
-        """End a removed claim as released, and release it at ``due``, even if an interrupt strikes in a hook."""
-        try:
-            if claim_state.ended == "lost":  # its holder was told so before the client began to close
-                self.end(claim_state, "lost", claim_state.why)
-            else:
-                self.end(claim_state, "released", why)
-        finally:
-            self.release_later(claim_state, due)
-
-
-def _nudge(mailboxes: list[Mailbox]) -> None:
-    for mailbox in list(mailboxes):
-        mailbox.post(Signal(model.NUDGE))

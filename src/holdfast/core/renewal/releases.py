@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from ..._runtime.interface import Runtime
 from ..._util.messages import get_logger
 from ...contract import Engine
-from ..claim_state import ClaimState
+from ..claim_state import LEAVE, ClaimState
 
 log = get_logger("holdfast.renewer")
 
@@ -24,22 +24,23 @@ class BackgroundReleases:
     """The ``claims`` that still have to be released, by id. They are sent in batches, one at a time."""
 
     def __init__(
-        self, engine: Engine, runtime: Runtime, patience_s: float, over: Callable[[Sequence[ClaimState]], None]
+        self,
+        engine: Engine,
+        runtime: Runtime,
+        patience_s: float,
+        confirm: Callable[[ClaimState], None],
+        over: Callable[[Sequence[ClaimState]], None],
     ) -> None:
         self.claims: dict[str, ClaimState] = {}
         self._engine = engine
         self._runtime = runtime
         self._patience_s = patience_s
-        self._over = over
+        self._confirm, self._over = confirm, over
         self._due: deque[ClaimState] = deque()
         self._calling = False
 
-    def attend_to(self, claim_state: ClaimState, now: float) -> None:
-        if now >= claim_state.deadline:
-            self.claims.pop(claim_state.claim.id, None)
-        elif now >= claim_state.due and not claim_state.under_way:
-            claim_state.under_way = "release"
-            self._due.append(claim_state)
+    def add(self, claim_state: ClaimState) -> None:
+        self._due.append(claim_state)
 
     def next_batch(self) -> list[ClaimState]:
         """Take the next batch. It is empty while the previous one is still being released."""
@@ -54,19 +55,17 @@ class BackgroundReleases:
 
     async def send(self, batch: Sequence[ClaimState]) -> None:
         """Release several leases with one request."""
+        again_at = None
         try:
             # Nobody waits for this, so it may go on while a slow engine answers. Cut off, it might never succeed.
-            await self._send(batch, max(claim_state.deadline for claim_state in batch))
+            await self._send(batch, max(claim_state.leave_until for claim_state in batch))
         except Exception:
             log.exception("a background request to release leases failed, and will be retried")
             again_at = self._runtime.now() + pause_s(self._runtime, batch[0])
-            for claim_state in batch:
-                claim_state.unknown, claim_state.due = True, again_at
         finally:
             self._calling = False
             for claim_state in batch:
-                if claim_state.under_way == "release":
-                    claim_state.under_way = ""
+                claim_state.call_over(LEAVE, again_at)
             self._over(batch)
 
     async def _send(self, batch: Sequence[ClaimState], give_up_at: float = 0.0) -> None:
@@ -80,15 +79,9 @@ class BackgroundReleases:
         again_at = self._runtime.now() + pause_s(self._runtime, batch[0])
         for claim_state, reply in zip(batch, replies, strict=True):
             if isinstance(reply, Exception):
-                claim_state.unknown = True
-                claim_state.due = again_at
+                claim_state.call_over(LEAVE, again_at)
             else:
-                self.confirm(claim_state)
-
-    def confirm(self, claim_state: ClaimState) -> None:
-        """Record that the engine has confirmed a release."""
-        claim_state.first_sent = None
-        self.claims.pop(claim_state.claim.id, None)
+                self._confirm(claim_state)
 
     async def send_all(self) -> None:
         """Send all pending releases, because the client is closing. Give up if the engine does not answer."""
@@ -98,12 +91,12 @@ class BackgroundReleases:
             with contextlib.suppress(IndexError):
                 while True:
                     # Take over what was queued for the loop, which would be skipped as under way.
-                    self._due.popleft().under_way = ""
+                    self._due.popleft().call_over(LEAVE)
             now = self._runtime.now()
             due = [
                 claim_state
                 for claim_state in list(self.claims.values())
-                if claim_state.due <= now and not claim_state.under_way
+                if claim_state.leave_at <= now and not claim_state.under_way
             ]
             for start in range(0, len(due), AT_ONCE):
                 left = len(self.claims)
@@ -115,10 +108,10 @@ class BackgroundReleases:
             if self.claims:
                 await self._runtime.sleep(0.01)
 
-    def clear(self) -> None:
-        """Forget all leases in a forked child process, because they belong to its parent."""
-        self.claims.clear()
+    def forget_calls(self) -> None:
+        """Forget what is due or being sent, since the task that sends it was cancelled."""
         self._due.clear()
+        self._calling = False
 
 
 def pause_s(runtime: Runtime, claim_state: ClaimState) -> float:

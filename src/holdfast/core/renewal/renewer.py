@@ -5,16 +5,16 @@ from __future__ import annotations
 import itertools
 import warnings
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 from ... import model
 from ..._runtime.interface import Runtime
+from ..._runtime.strands import Strand
 from ..._util.messages import get_logger
 from ...contract import Engine
-from ...model import NEVER_S, Signal, State
-from ..claim_state import REFUTED, ClaimState, trusted_s
-from .due import DueRenewals
+from ...model import NEVER_S, ClaimStatus, Signal
+from ..claim_state import END, FILE, LEAVE, LIVE, RENEW, RENEWABLE, ClaimState
 from .helper import RenewalHelper
 from .log_lines import some_of
 from .pacer import Pacer
@@ -26,6 +26,8 @@ from .schedule import AT_ONCE, RenewalSchedule
 log = get_logger("holdfast.renewer")
 
 BEHIND_WARNING_EVERY_S = 10.0
+
+CLOSED = "its client was closed"
 
 CHECKED_CLAIMS, CHECK_PAUSE_S = 100, 0.05
 """After a check of all claims, the next one waits ``CHECK_PAUSE_S`` for every ``CHECKED_CLAIMS`` of them.
@@ -45,9 +47,8 @@ class Renewer(ClaimRegistry):
         super().__init__(engine, runtime, patience_s=patience_s)
         self.behind = False
         self._orphans: deque[tuple[ClaimState | None, Callable[[], object] | None]] = deque()
-        self._started = itertools.count()
-        self._schedule = RenewalSchedule()
-        self._renewals = DueRenewals(patience_s)
+        self._may_loop = [True]
+        self._times = RenewalSchedule()
         self.enters = Pacer(runtime, patience_s)
         # The later requests of waiters, to check a claim or to leave, do not queue behind newcomers.
         self.follow_ups = Pacer(runtime, patience_s)
@@ -55,18 +56,42 @@ class Renewer(ClaimRegistry):
         self._may_check_at = -NEVER_S
         self._owes_check = False
 
+    def _start(self) -> None:
+        loop = self._run()
+        self.runtime.spawn(loop, "holdfast-renewer")
+        self._loop = loop
+
     async def _run(self) -> None:
-        if next(self._started):
-            # Two threads may have started this loop at the same time, but one is enough.
+        try:
+            self._may_loop.pop()
+        except IndexError:  # two threads have started the loop at the same time
             return
-        while not self.closing:
-            await self.runtime.wait_signal(self._mailbox, self._wake_at)
-            try:
-                await self._release_orphans()
-                await self._round()
-            except Exception:
-                log.exception("the background loop that renews leases failed; it will try again")
-                self._wake_at = self.runtime.now() + 0.1
+        try:
+            while not self.closing:
+                await self.runtime.wait_signal(self._mailbox, self._wake_at)
+                try:
+                    await self._release_orphans()
+                    await self._round()
+                except Exception:
+                    log.exception("the background loop that renews leases failed; it will try again")
+                    self._wake_at = self.runtime.now() + 0.1
+        finally:
+            self._may_loop.append(True)
+            self._was_cancelled, self._loop = True, None
+
+    def recover(self, cancelled: object) -> None:
+        """Go on after other code has cancelled a background task, whose ``finally`` has not run if it had not begun.
+
+        The loop starts again with the next claim. Starting it now would keep an event loop from ending.
+        """
+        if self._loop is cancelled:
+            self._was_cancelled, self._loop = True, None
+        self._renewals.clear()
+        self._releases.forget_calls()
+        claim_states = [*self.claim_states.values(), *self.unreleased.values()]
+        for claim_state in claim_states:
+            claim_state.call_over(RENEW if claim_state.phase in LIVE else LEAVE)
+        self._call_ended(claim_states)
 
     async def _round(self) -> None:
         """End the leases that have expired, and send the renewals and releases that are due."""
@@ -88,7 +113,7 @@ class Renewer(ClaimRegistry):
             if batch := self._releases.next_batch():
                 await self._run_beside(self._releases.send(batch), "holdfast-release")
         self.warnings.write()
-        self._wake_at = min(self._wake_at, self._schedule.next_at, self.warnings.due_at)
+        self._wake_at = min(self._wake_at, self._times.next_at, self.warnings.due_at)
         if self._owes_check:
             self._wake_at = min(self._wake_at, self._may_check_at)
 
@@ -103,20 +128,15 @@ class Renewer(ClaimRegistry):
         self._may_check_at = now + len(self.claim_states) // CHECKED_CLAIMS * CHECK_PAUSE_S
         self.signals_missed_at = now
         for claim_state in list(self.claim_states.values()):
-            if claim_state.deadline == NEVER_S and not claim_state.admitted:
-                continue  # its `enter` is under way, and a renewal that overtook it would be answered "gone"
             if not claim_state.admitted:
-                claim_state.check_at = now
+                self.carry_out(claim_state, claim_state.check(now))
             elif claim_state.observer is not None and claim_state.is_renewed:
                 # The signal that another client waits may be lost. The reply to a renewal says so too.
-                claim_state.due = min(claim_state.due, now)
-            else:
-                continue
-            self.reschedule(claim_state)
+                self.hurry(claim_state, now)
 
     def _take_due(self, now: float) -> int:
         """Handle some of the claims that are due, and return how many."""
-        taken = self._schedule.take(now)
+        taken = self._times.take(now)
         # Mark them for rescheduling first, so that none drops out of the schedule if handling one raises an error.
         self._changed.update(dict.fromkeys(taken))
         for claim_state in taken:
@@ -133,9 +153,9 @@ class Renewer(ClaimRegistry):
         await self.runtime.sleep(0.0)
 
     async def _update_schedule(self) -> None:
-        if len(self._schedule) > 4 * (len(self.claim_states) + len(self.unreleased)) + 1000:
+        if len(self._times) > 4 * (len(self.claim_states) + len(self.unreleased)) + 1000:
             # Most entries of the schedule are outdated, so begin a new one.
-            self._schedule = RenewalSchedule()
+            self._times = RenewalSchedule()
             for claim_state in [*self.claim_states.values(), *self.unreleased.values()]:
                 claim_state.scheduled_at = NEVER_S
                 self._changed[claim_state] = None
@@ -151,7 +171,7 @@ class Renewer(ClaimRegistry):
                 for claim_state in batch:
                     # Remove it first: another thread may add it again meanwhile, and that must not be lost.
                     self._changed.pop(claim_state, None)
-                self._schedule.add(claim_state for claim_state in batch if self._has(claim_state))
+                self._times.add(claim_state for claim_state in batch if self._has(claim_state))
             takes = False
 
     def _has(self, claim_state: ClaimState) -> bool:
@@ -159,33 +179,10 @@ class Renewer(ClaimRegistry):
         return self.claim_states.get(id) is claim_state or self.unreleased.get(id) is claim_state
 
     def _handle_due(self, claim_state: ClaimState, now: float) -> None:
-        if self.unreleased.get(claim_state.claim.id) is claim_state:
-            self._releases.attend_to(claim_state, now)
-        elif self.claim_states.get(claim_state.claim.id) is not claim_state:
-            return
-        elif claim_state.is_over(now):
-            if claim_state.helper_deadline is not None and claim_state.helper_deadline() == REFUTED:
-                self.mark_refuted(claim_state)
-            else:
-                self.lose(claim_state, "no renewal succeeded in time")
-        elif now >= claim_state.hold_until:
-            limit = f"its option max_hold_s={claim_state.max_hold_s}" if claim_state.extenders is None else "extend()"
-            self.lose(claim_state, f"the lock was held for longer than {limit} allows")
-            self.release_later(claim_state, now)
-        elif (
-            now >= claim_state.release_at
-            and claim_state.observer is not None
-            and claim_state.observer.may_release(claim_state)
-        ):
-            self.release_unused(claim_state)
-        elif claim_state.is_due(now):
-            claim_state.under_way = "renewal"
-            self._renewals.add(claim_state)
-
-    def promote(self, claim_state: ClaimState) -> None:
-        """Renew a claim as a holder's from now on, although it became due while it waited."""
-        self._renewals.promote(claim_state)
-        self.wake()
+        if claim_state.ended and self.claim_states.get(claim_state.claim.id) is claim_state:
+            self.carry_out(claim_state, (FILE, END))  # the thread that ended it was interrupted
+        if self._has(claim_state):
+            self.carry_out(claim_state, claim_state.time_passed(now))
 
     async def _run_beside(self, protocol: Coroutine[Any, Any, None], name: str) -> None:
         """Run ``protocol`` in a new thread or task, or here if none can be started."""
@@ -194,82 +191,51 @@ class Renewer(ClaimRegistry):
         except RuntimeError:
             await protocol
 
-    def _call_ended(self, claim_states: Iterable[ClaimState]) -> None:
-        self._changed.update(dict.fromkeys(claim_states))
-        self.wake()
-
     async def _send_renewals(self) -> None:
         while call := self._renewals.next_call(self.runtime.now()):
             await self._run_beside(self._send(call), "holdfast-renewal")
         self._check_behind()
 
     async def _send(self, call: RenewalCall[ClaimState]) -> None:
-        answered = False
+        answered, again_at = False, None
         if call.claims[0].admitted:  # waiters never hurry, which would delay the holders
             call.lag_s = self.runtime.now() - call.sent
         try:
-            answered = await self._renew(call.claims, call.until)
+            for claim_state in call.claims:
+                claim_state.renewal_sent()
+            # Only now look at the phase. So a release either has been seen here, or sees the renewal.
+            live = [claim_state for claim_state in call.claims if claim_state.phase in RENEWABLE]
+            answered = not live or await self._renew_all(live, call.until)
         except Exception:
             log.exception("a background request to renew leases failed, and will be retried")
-            for claim_state in call.claims:
-                claim_state.due = self.runtime.now() + 0.1
+            again_at = self.runtime.now() + 0.1
         finally:
             self._renewals.over(call, self.runtime.now(), answered=answered)
             for claim_state in call.claims:
-                if claim_state.under_way == "renewal":
-                    claim_state.under_way = ""
+                claim_state.renewal_sent(is_in_flight=False)
+                claim_state.call_over(RENEW, again_at)
             self._call_ended(call.claims)
 
-    async def _renew(self, due: list[ClaimState], until: float) -> bool:
-        """Renew ``due``, and return whether every renewal was answered by ``until``."""
-        for claim_state in due:
-            # A release in the meantime then tells the engine to reject this renewal, which could revive the claim.
-            claim_state.renewing = True
-        try:
-            left = [claim_state for claim_state in due if claim_state.claim.id in self.claim_states]
-            return not left or await self._renew_all(left, until)
-        finally:
-            for claim_state in due:
-                claim_state.renewing = False
-
     async def _renew_all(self, due: list[ClaimState], until: float) -> bool:
+        """Renew ``due``, and return whether every renewal was answered by ``until``."""
         sent = self.runtime.now()
-        # Another thread may replace a claim before the reply arrives, and the reply would not apply to the new one.
         claims = [claim_state.claim for claim_state in due]
         requests = list(self.engine.renew([(one.turnstile, claim) for one, claim in zip(due, claims, strict=True)]))
-        answered: set[str] = set()
-        # The claims that the engine renewed although the client had ended them.
-        ended: set[str] = set()
+        statuses: dict[str, ClaimStatus] = {}
         error: Exception | None = None
         for reply in await self.runtime.call_many(requests, max(LEAST_CALL_S, until - sent)):
             if isinstance(reply, Exception):
                 error = reply
-                continue
-            answered.update(reply)
-            for claim_id, status in reply.items():
-                if claim_state := self.claim_states.get(claim_id):
-                    self.handle_reply(claim_state, status, sent)
-                elif status.state is not State.GONE:
-                    ended.add(claim_id)
-        now = self.runtime.now()
-        again_at = now + pause_s(self.runtime, due[0])
+            else:
+                statuses.update(reply)
+        again_at = self.runtime.now() + pause_s(self.runtime, due[0])
         for claim_state, claim in zip(due, claims, strict=True):
             if claim_state.claim.id != claim.id:
-                continue
-            if claim.id not in answered and not claim_state.ended:
-                # The renewal may still reach the engine, even after a release.
-                claim_state.unknown = True
-                if sent + trusted_s(claim.ttl_s) < claim_state.deadline < NEVER_S:
-                    continue  # a later renewal has succeeded meanwhile
-                if claim_state.admitted and not claim_state.is_renewed and sent <= claim_state.admitted_at:
-                    continue  # it was renewed only for as long as it waited
-                claim_state.due = again_at
-                claim_state.check_at = NEVER_S
-                self.mark_unsure(claim_state, error)
-            elif claim.id in ended and claim_state.ended == "lost":
-                # The lease was given up as lost, yet renewed. It would block others until it expires.
-                claim_state.deadline = sent + claim_state.claim.ttl_s
-                self.release_later(claim_state, now)
+                continue  # its waiter has entered anew meanwhile, and the reply is about the former claim
+            if claim.id in statuses:
+                self.handle_reply(claim_state, statuses[claim.id], sent)
+            else:
+                self.handle_failure(claim_state, error, again_at, sent)
         return error is None
 
     def _check_behind(self) -> None:
@@ -303,57 +269,49 @@ class Renewer(ClaimRegistry):
             for _ in range(min(AT_ONCE, len(self._orphans))):
                 claim_state, leave = self._orphans.popleft()
                 kept = leave is not None and leave() is None
-                if claim_state is not None and (kept or self._release_orphan(claim_state)):
+                if claim_state is not None and (kept or claim_state.phase in LIVE):
+                    if not kept:
+                        self.drop(claim_state, why="its handle was garbage-collected")
                     addresses.append(claim_state.turnstile.address)
             if self._orphans:
                 await self.runtime.sleep(0.0)
         if not addresses:
             return
         others = f", nor were those on {some_of(addresses[1:])}" if len(addresses) > 1 else ""
-        try:
-            warnings.warn(
-                f"a lease on {addresses[0]} was never released{others}; holdfast cleans up such leases at "
-                "garbage collection, but your code should call release() or use a 'with' block",
-                ResourceWarning,
-                stacklevel=2,
-            )
-        except ResourceWarning:
-            # The application may turn warnings into errors, which must not stop the renewer.
-            log.exception(
-                "a lease was garbage-collected without being released, so holdfast releases it now; the "
-                "ResourceWarning below names the lock"
-            )
+        # If the application turns warnings into errors, the loop logs this one and goes on.
+        warnings.warn(
+            f"a lease on {addresses[0]} was never released{others}; holdfast cleans up such leases at "
+            "garbage collection, but your code should call release() or use a 'with' block",
+            ResourceWarning,
+            stacklevel=2,
+        )
 
-    def _release_orphan(self, claim_state: ClaimState) -> bool:
-        if not self.remove(claim_state):
-            return False
-        self.end_and_release(claim_state, self.runtime.now(), "its handle was garbage-collected")
-        return True
-
-    async def close(self) -> None:
-        """Release all claims, and stop the loop."""
+    async def close(self, closer: Strand | None = None) -> None:
+        """Release all claims, and stop the loop. A lease under other work than the ``closer``'s is lost."""
         self.closing = True
         self._mailbox.post(Signal(model.NUDGE))
         self.enters.close()
-        claims = reversed(list(self.claim_states.values()))  # an attached lease has to end before its ticket
+        # The newest go first, since an attached lease has to end before its ticket.
+        claims = reversed([*self.unreleased.values(), *self.claim_states.values()])
         try:
-            while self._end_some(claims):
+            while self._end_some(claims, closer):
                 await self.runtime.sleep(0.0)
         finally:
-            while self._end_some(claims):
+            while self._end_some(claims, closer):
                 pass
         await self._releases.send_all()
         self.warnings.write_all()
         if self.helper is not None:
             await self._stop_helper(self.helper)
 
-    def _end_some(self, claims: Iterator[ClaimState]) -> bool:
+    def _end_some(self, claims: Iterator[ClaimState], closer: Strand | None) -> bool:
         batch = list(itertools.islice(claims, AT_ONCE))
-        now = self.runtime.now()
         for claim_state in batch:
-            if self.remove(claim_state):
-                self.end_and_release(claim_state, now, "its client was closed")
-                claim_state.mailbox.post(Signal(model.GONE, claim_state.claim.id))
+            if closer is not None and claim_state.is_used_beside(closer):
+                self.revoke(claim_state, CLOSED)
+            if claim_state.under_way is not LEAVE:
+                self.drop(claim_state, why=CLOSED)
+                self._wake(claim_state)
         return len(batch) == AT_ONCE
 
     async def _stop_helper(self, helper: RenewalHelper) -> None:
@@ -365,16 +323,16 @@ class Renewer(ClaimRegistry):
 
     def abandon(self, why: str) -> None:
         """Mark all leases as lost in a forked child process, because they belong to its parent."""
-        for claim_state in self.claim_states.values():
-            claim_state.ended, claim_state.why = "lost", why
-            claim_state.deadline, claim_state.helper_deadline = -NEVER_S, None
+        for claim_state in [*self.claim_states.values(), *self.unreleased.values()]:
+            claim_state.forked(why)
             # The child must neither release the parent's lease nor report events about it.
             claim_state.handle = claim_state.life = None
         self.claim_states.clear()
-        self._releases.clear()
+        self.unreleased.clear()
+        self._releases.forget_calls()
         self._changed.clear()
         self._renewals.clear()
-        self._schedule = RenewalSchedule()
+        self._times = RenewalSchedule()
         self.closing = True
         if self.helper is not None:
             self.helper.abandon()

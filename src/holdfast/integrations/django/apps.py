@@ -1,11 +1,17 @@
-"""The Django application, which checks the setting ``HOLDFAST`` when Django starts, and adds system checks."""
+"""The Django application, which checks the setting ``HOLDFAST`` when Django starts, adds checks, and marks requests."""
 
 from __future__ import annotations
 
+import threading
 from importlib import import_module
 from typing import Any
 
+from ...core.work import work
+
 _apps: Any = import_module("django.apps")
+_signals: Any = import_module("django.core.signals")
+
+_request = threading.local()
 
 
 class HoldfastConfig(_apps.AppConfig):  # type: ignore[misc]
@@ -17,3 +23,18 @@ class HoldfastConfig(_apps.AppConfig):  # type: ignore[misc]
         from . import hf as hf
 
         checks.register()
+        _signals.request_started.connect(_begin_work)
+        _signals.request_finished.connect(_end_work)
+
+
+def _begin_work(environ: object = None, **_: object) -> None:
+    """Mark a WSGI request as one work. Under ASGI, each request has a context of its own anyway."""
+    if environ is not None:
+        _end_work()
+        _request.work = work()
+        _request.work.__enter__()
+
+
+def _end_work(**_: object) -> None:
+    if (ending := vars(_request).pop("work", None)) is not None:
+        ending.__exit__()

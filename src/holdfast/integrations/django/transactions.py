@@ -12,18 +12,18 @@ from __future__ import annotations
 
 import weakref
 from importlib import import_module
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
+from ..._runtime.strands import Strand
 from ..._util.messages import get_logger
-from ...core.lease_holder import LeaseHolder
+from ...core.blocks import Block
+from ...core.held_leases import Acquisition
 from ...core.locks import options as lock_options
 from ...core.locks.options import CommonLockOptions, LockOptions
 from ...core.session import Session
 from ...errors import HoldfastError
 from ...sync import Lease
 from ...sync.lock import Lock
-from ...sync.threads import sure_exit
 
 if TYPE_CHECKING:
     from ...sync.lock import SkippingLock
@@ -64,20 +64,16 @@ class LockUntilCommit(Lock):
 
     __slots__ = ()
 
-    def _acquire(self, session: Session, own: LeaseHolder, timeout_s: float | None, block: Lock | None = None) -> Lease:
-        lease = super()._acquire(session, own, timeout_s, block)
-        self._watch_transactions(block)
+    def _record(self, session: Session, lease: Lease, block: Block | None, asker: Strand | None = None) -> Lease:
+        super()._record(session, lease, block, asker)
+        if block is not None:
+            self._watch_transactions(block.entry)
         return lease
 
-    def _try(self, block: Lock | None = None) -> Lease | None:
-        lease = super()._try(block)
-        self._watch_transactions(block if lease is not None else None)
-        return lease
-
-    def _watch_transactions(self, block: Lock | None) -> None:
+    def _watch_transactions(self, entry: Acquisition) -> None:
         """Register the ``on_commit`` callbacks that tell when the transactions around the ``with`` block end."""
-        connections = _in_transaction() if block is not None else []
-        hold = _Hold(self, len(connections))
+        connections = _in_transaction()
+        hold = _Hold(self, entry, len(connections))
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
@@ -85,23 +81,19 @@ class LockUntilCommit(Lock):
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
-    @sure_exit
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        hold = _hold_of(self)
-        lease = self._client.session.held_leases.top(self._spec.key)
-        if hold is not None and lease is not None and lease.is_held:
+    def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
+        hold = _hold_of(entry)
+        if hold is not None and not entry.is_given_back and entry.lease.is_held:
             hold.in_block = False
             return
         if hold is not None:
             hold.lock = None
-        super().__exit__(kind, error, trace)
+        super()._exit(entry, error)
 
-    def release_late(self) -> None:
+    def release_late(self, entry: Acquisition) -> None:
         """Release the lock after the transaction. Log a warning if it may have been lost since the end of its block."""
         try:
-            super().__exit__(None, None, None)
+            super()._exit(entry, None)
         except HoldfastError as error:
             log.warning(
                 "the lock %s may have been lost before the end of the database transaction that it was protecting: %s",
@@ -132,8 +124,9 @@ class _Hold:
     The attribute ``lock`` becomes None if the lock is released without waiting for them.
     """
 
-    def __init__(self, lock: LockUntilCommit, count: int) -> None:
+    def __init__(self, lock: LockUntilCommit, entry: Acquisition, count: int) -> None:
         self.lock: LockUntilCommit | None = lock
+        self.entry = entry
         self.in_block = True
         self._count = count
 
@@ -141,7 +134,7 @@ class _Hold:
         """Count the end of a transaction. Release the lock after the last one, if its ``with`` block has ended."""
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
-            self.lock.release_late()
+            self.lock.release_late(self.entry)
 
 
 class _TransactionEnd:
@@ -187,11 +180,11 @@ class _Commit:
             end()
 
 
-def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the hold of the innermost running ``with`` block of ``lock`` in a transaction, or None."""
+def _hold_of(entry: Acquisition) -> _Hold | None:
+    """Return the hold of a ``with`` block that began in a transaction which is still open, or None."""
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):
             hold = function.hold if isinstance(function, _TransactionEnd) else None
-            if hold is not None and hold.lock is lock and hold.in_block:
+            if hold is not None and hold.entry is entry:
                 return hold
     return None

@@ -15,11 +15,10 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import AsyncGenerator, Generator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
-from ...core.session import Session
 from ...errors import AcquireTimeout, HoldfastError, Unavailable
 from ...model import Snapshot, Turnstile
 from ...placement.hashing import xxh64
@@ -78,11 +77,6 @@ class _Wait:
         return True
 
 
-def _is_callers(lock: Any, session: Session) -> bool:
-    """Return whether the caller is itself computing the value, and so would wait for itself."""
-    return session.held_leases.callers_lease(lock._spec.key) is not None
-
-
 def _lock_name(store: str, key: Key) -> str:
     return f"store:{store}:fill:{xxh64(key_of(key), 0):016x}"
 
@@ -104,8 +98,9 @@ def _acquire(client: Client, name: str, wait_s: float) -> Lease | None:
     if first_wait_s is None:
         return None
     try:
-        wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name), client.session
-        while lease is None and not _is_callers(lock, session):
+        # A computation that asks for its own key must not wait for itself.
+        wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name, reentrant=True), client.session
+        while lease is None:
             try:
                 lease = lock.acquire(timeout_s=wait.timeout_s)
             except AcquireTimeout:
@@ -135,8 +130,8 @@ async def _async_acquire(client: AsyncClient, name: str, wait_s: float) -> Async
     if first_wait_s is None:
         return None
     try:
-        wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name), client.session
-        while lease is None and not _is_callers(lock, session):
+        wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name, reentrant=True), client.session
+        while lease is None:
             try:
                 lease = await lock.acquire(timeout_s=wait.timeout_s)
             except AcquireTimeout:

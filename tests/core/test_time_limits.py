@@ -15,6 +15,7 @@ import pytest
 from holdfast import Poll, sync
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
+from tests.support.client_control import is_any_held
 
 
 class TimeLimit(BaseException):
@@ -57,7 +58,7 @@ def test_a_time_limit_in_the_last_operation_of_a_block_frees_the_lock(hf: sync.C
             _ = -slow
         assert raised.traceback[-1].name == "exit"  # it came as the block was ending
         assert (lease.state, old.locked()) == ("RELEASED", False)
-        assert not hf.session.held_leases.any_held()
+        assert not is_any_held(hf)
 
 
 @pytest.mark.parametrize("on_busy", ["wait", "skip"])

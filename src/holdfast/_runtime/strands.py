@@ -1,0 +1,55 @@
+"""Tells threads and tasks apart."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import weakref
+from typing import Any
+
+
+class Strand:
+    """One thread or task. ``life`` lasts as long as it runs, or has a ``done()`` that says when it has ended."""
+
+    __slots__ = ("_life", "has_tasks", "ident", "thread")
+
+    def __init__(self, life: object, thread: Strand | None = None) -> None:
+        self._life = weakref.ref(life)
+        self.ident = threading.get_ident()
+        self.thread = thread or self
+        """The strand of the thread in which this one runs."""
+        self.has_tasks, self.thread.has_tasks = False, thread is not None
+
+    def has_ended(self) -> bool:
+        life = self._life()
+        return life is None or bool(getattr(life, "done", bool)())
+
+
+class _Life:
+    """An object that only a thread's local values refer to."""
+
+
+_local = threading.local()
+_of_tasks: weakref.WeakKeyDictionary[Any, Strand] = weakref.WeakKeyDictionary()
+
+
+def running() -> Strand:
+    """Return the strand of the running task, or else of the running thread."""
+    try:
+        thread: Strand = _local.strand
+    except AttributeError:
+        _local.life = _Life()
+        thread = _local.strand = Strand(_local.life)
+    if (task := _running_task()) is None:
+        return thread
+    return _of_tasks.get(task) or _of_tasks.setdefault(task, Strand(task, thread))
+
+
+def _running_task() -> Any:
+    # A library that nobody has imported runs no task, and a blocking program should not pay for its import.
+    try:
+        if (asyncio := sys.modules.get("asyncio")) and (loop := asyncio._get_running_loop()):
+            return asyncio.current_task(loop)
+        return sys.modules["trio"].lowlevel.current_task() if "trio" in sys.modules else None
+    except (RuntimeError, AttributeError):  # it runs nothing here, or is still being imported
+        return None

@@ -1,0 +1,143 @@
+"""Ties the end of a ``with`` block to its beginning, and finishes an end that an interruption has cut short.
+
+Python looks ``__exit__`` up just before it calls ``__enter__``, and so does an `ExitStack`. `BlockExit` answers each
+lookup with a callable of its own. So an exit knows its acquisition, in whichever thread or order it comes.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial, update_wrapper
+from types import MethodType
+from typing import Any
+
+from .._runtime import strands
+from .._util.messages import get_logger
+from ..errors import HoldfastError
+from . import call_stack
+
+log = get_logger("holdfast.session")
+
+
+@dataclass(eq=False, slots=True, weakref_slot=True)
+class Block:
+    """One ``with`` block. From `begin` to its end, ``entry`` is what the ``_exit`` of its ``manager`` has to undo."""
+
+    owner: object = None
+    """The id of the object whose exit was looked up, or its class. After an entry by hand, it is who made that."""
+    is_statement: bool = False
+    is_guarded: bool = False
+    was_called: bool = False
+    exit_call: weakref.ref[Any] | None = None
+    """None if ``__enter__`` was called by hand."""
+    manager: Any = None
+    entry: Any = None
+    _alarms: list[object] | None = None
+
+    def begin(self, manager: Any, entry: Any) -> None:
+        self.manager, self.entry = manager, entry
+        if self.exit_call is None:
+            self.owner, _local.by_hand = strands.running(), weakref.ref(self)
+        elif self.is_guarded and (call := self.exit_call()) is not None:
+            # Ctrl-C or a time limit can strike before the first line of `exit`, where no `try` catches it. But Python
+            # then drops the callable. Each alarm goes off by itself, so another interruption stops only one.
+            self._alarms = [weakref.ref(call, self._finish), weakref.ref(call, self._finish)]
+
+    def end(self) -> Any:
+        """Return the entry, which the caller has to undo."""
+        entry, self.entry, self.manager, self._alarms = self.entry, None, None, None
+        return entry
+
+    def exit(self, by_hand: Callable[..., Any], manager: Any, *error: Any) -> Any:
+        self.was_called = True
+        if self.entry is None or self.owner != id(manager):
+            return by_hand(manager, *error)
+        if self._alarms is None:
+            return self.manager._exit(self.end(), error[1])
+        try:
+            self.manager._exit(self.entry, error[1])
+        except HoldfastError:
+            self.end()
+            raise
+        self.end()
+        return None
+
+    def _finish(self, _: object) -> None:
+        # An exit that was looked up and dropped, as by `ExitStack.pop_all`, asks for no release. And the collector
+        # comes here before it closes a generator, whose exit is then still to be called.
+        if self.entry is not None and (self.was_called or call_stack.was_called(Block.exit, self)):
+            try:
+                self.manager._exit(self.entry, None)
+                self.end()
+            except BaseException as error:  # the block is ending with an exception already, and no other can be raised
+                log.debug("at the end of a `with` block that failed: %r", error)
+
+
+def _nothing() -> None:
+    return None
+
+
+class _Lookups(threading.local):
+    def __init__(self) -> None:
+        # The blocks that are about to begin. There are several if a signal handler has come before an `__enter__`.
+        self.blocks: deque[Block] = deque(maxlen=4)
+        self.by_hand: Callable[[], Block | None] = _nothing  # the last block that was entered by hand
+
+
+_local = _Lookups()
+
+
+def entering(manager: object) -> Block:
+    """Return the block that ``manager`` is entering. Call this first in ``__enter__``."""
+    blocks = _local.blocks
+    while blocks:
+        block = blocks.pop()
+        is_waiting = block.exit_call is not None and block.exit_call() is not None and not block.was_called
+        if is_waiting and block.owner in (id(manager), type(manager)):
+            block.owner = id(manager)
+            return block
+        if is_waiting:  # it is the interrupted code's, and this manager is entered by hand
+            blocks.append(block)
+            break
+    return Block()
+
+
+class BlockExit(partial[Any]):
+    """A decorator for ``__exit__``. That then serves only the blocks that were entered by hand, and ``_exit`` the rest.
+
+    If it ``is_guarded``, an interrupted ``_exit`` is called again. So that must be safe to repeat.
+    """
+
+    is_guarded = False
+
+    @classmethod
+    def of(cls, method: Callable[..., Any], *, is_guarded: bool) -> BlockExit:
+        made = cls(method)
+        made.is_guarded = is_guarded
+        update_wrapper(made, method)
+        return made
+
+    def __get__(self, manager: Any, kind: Any = None) -> Any:
+        by_hand, _local.by_hand = _local.by_hand(), _nothing
+        if (
+            by_hand
+            and type(by_hand.manager) is kind
+            and manager in (None, by_hand.manager)
+            and by_hand.owner is strands.running()
+        ):
+            # This may be for the block that is open already, as in `ExitStack.push`, and not for the next.
+            return self.func if manager is None else MethodType(self.func, manager)
+        if manager is None:
+            block = Block(kind)
+            call = partial(block.exit, self.func)
+            update_wrapper(call, self.func)
+        else:
+            block = Block(id(manager), True, self.is_guarded)
+            call = partial(block.exit, self.func, manager)  # unlike a bound method, it lives until its call is over
+        block.exit_call = weakref.ref(call)
+        _local.blocks.append(block)
+        return call

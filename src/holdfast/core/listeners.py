@@ -1,0 +1,61 @@
+"""Who is told about a claim. None of this is part of its state."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from .. import model
+from .._runtime.interface import Mailbox
+from .._runtime.strands import Strand
+from ..hooks.event import LeaseLife
+from ..model import NEVER_S, Signal
+
+
+class ClaimObserver(Protocol):
+    """A layer above one claim, such as a sticky lock. Any thread may call it, and may report one end twice."""
+
+    def on_wanted(self, claim_state: Any) -> None:
+        """Learn that another client waits."""
+        return
+
+    def may_release(self, claim_state: Any) -> bool:
+        """Return whether the renewer may now release a lease that was kept for reuse."""
+        return False
+
+    def on_ended(self, claim_state: Any) -> None:
+        """Learn that the lease was released or lost."""
+
+
+class Listeners:
+    """The base of `ClaimState`, which any code may change."""
+
+    __slots__ = (
+        "__weakref__", "handle", "life", "mailbox", "observer", "on_lost", "pin", "scheduled_at", "users", "watchers"
+    )  # fmt: skip
+
+    def __init__(self, mailbox: Mailbox) -> None:
+        self.mailbox = mailbox
+        """That of the thread or task which waits for the admission."""
+        self.watchers: list[Mailbox] = []
+        """These are nudged at the end, when others want the lease, and when an extended lease is renewed."""
+        self.observer: ClaimObserver | None = None
+        self.life: LeaseLife | None = None
+        self.on_lost: list[Callable[[], object]] = []
+        self.users: set[Strand] = set()
+        """The threads and tasks that are known to work under the lease."""
+        self.handle: weakref.ref[Any] | None = None
+        """The application's lease object, whose collection releases the claim."""
+        self.pin: object = None
+        """The session, which must not be collected while it has a claim."""
+        self.scheduled_at = NEVER_S
+
+    def is_used_beside(self, strand: Strand) -> bool:
+        """Return whether other work than that of ``strand`` is known to run under the lease."""
+        return any(one not in (strand, strand.thread) and not one.has_ended() for one in [*self.users])
+
+
+def nudge(watchers: list[Mailbox], kind: str = model.NUDGE) -> None:
+    for watcher in tuple(watchers):
+        watcher.post(Signal(kind))

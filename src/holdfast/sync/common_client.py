@@ -1,0 +1,109 @@
+"""What the clients of both APIs have in common: their settings, and how they set up a session."""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import weakref
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar
+
+from .._runtime import strands
+from .._runtime.interface import Runtime
+from .._util import forks, pickling
+from ..contract import Capabilities, Engine
+from ..core.held_leases import HeldLeases
+from ..core.locks.options import check_patience
+from ..core.locks.sticky import StickyLeases
+from ..core.renewal.helper import RenewalHelper
+from ..core.renewal.renewer import Renewer
+from ..core.session import Session
+from ..errors import Misuse, Unsupported
+from ..hooks import Hook
+from ..model import check_name
+from . import open_sessions, termination
+
+
+class CommonClient(pickling.OneInProcess, ABC):
+    """The base of both clients."""
+
+    _blocks: ClassVar[bool]
+
+    def __init__(
+        self,
+        engine: Engine,
+        *,
+        patience_s: float = 5.0,
+        hooks: Sequence[Hook] = (),
+        owner: str | None = None,
+        helper: Callable[[], RenewalHelper] | None = None,
+        again: Callable[[], Any] | None = None,
+    ):
+        self._engine = engine
+        self._patience_s = check_patience(patience_s)
+        self._hooks = tuple(hooks)
+        self._owner = check_name(owner, "client's owner") if owner else None
+        self._helper = helper
+        self._again = again  # makes an equivalent client in a process that unpickles this one
+        self._held_leases = HeldLeases(strands.running, threading.RLock, blocks=self._blocks)
+        self._closed = False
+        self._forget_sessions()
+        clients.add(self)
+        termination.watch(engine.capabilities)
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """What this client's engine, such as Redis or SQLite, supports and guarantees."""
+        return self._engine.capabilities
+
+    def _session_on(self, runtime: Runtime) -> Session:
+        owner = self._owner or whoami()
+        return Session(self._engine, runtime, patience_s=self._patience_s, owner=owner, hooks=self._hooks)
+
+    def _set_up(self, session: Session) -> Session:
+        session.renewer.helper = self._helper and self._helper()
+        session.sticky_leases, session.held_leases = StickyLeases(session), self._held_leases
+        # A session stays alive through its claims, and through every object of the API that can still use it.
+        session.finalizer = weakref.finalize(session, type(self)._close_dropped, session.renewer)
+        session.finalizer.atexit = False
+        open_sessions.add(session)
+        termination.watch(self.capabilities)
+        return session
+
+    @staticmethod
+    @abstractmethod
+    def _close_dropped(renewer: Renewer) -> None:
+        """Have the threads and connections of a collected session freed. This runs anywhere, and must not wait."""
+
+    @abstractmethod
+    def _forget_sessions(self) -> None:
+        """Begin without a session, as a new client does and one in a forked child."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Support `pickle`: another process gets a client with the same settings. The leases stay with this client."""
+        if self.capabilities.scope == "process":
+            raise Unsupported(
+                "a memory:// client cannot be passed to another process, because its locks exist in this process "
+                "alone: pass a client of another engine, such as sqlite://"
+            )
+        if self._again is None:
+            raise Misuse("only a client that connect() returned can be passed to another process")
+        return pickling.reduce("client", self._again, self._closed)
+
+
+def whoami() -> str:
+    """Return ``host:pid`` of this process, the default name of its clients in ``holdfast status``."""
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
+clients: weakref.WeakSet[CommonClient] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    for client in list(clients):
+        client._forget_sessions()  # pyright: ignore[reportPrivateUsage]
+
+
+forks.in_child(_after_fork)

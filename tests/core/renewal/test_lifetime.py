@@ -1,0 +1,61 @@
+"""The renewer runs whenever it is needed, and for no longer than its client can be used."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import threading
+import weakref
+from typing import Any
+
+import pytest
+
+import holdfast
+from holdfast import testing
+from holdfast.lab.servers import eventually
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_lease_is_renewed_after_all_tasks_were_cancelled(has_begun: bool) -> None:
+    async def main() -> None:
+        async with testing.aio_client() as hf:
+            earlier = await hf.lock("earlier").acquire()
+            if has_begun:
+                await hf.clock.advance(6)
+            tasks = asyncio.all_tasks() - {asyncio.current_task()}
+            assert [task.cancel() for task in tasks] == [True]
+            await asyncio.gather(*tasks, return_exceptions=True)
+            later = await hf.lock("later").acquire()
+            await hf.clock.advance(60)
+            assert (earlier.state, later.state) == ("HELD", "HELD")
+
+    asyncio.run(main())
+
+
+def test_a_dropped_client_ends_its_threads_but_only_once_it_holds_nothing() -> None:
+    before, other = set(threading.enumerate()), holdfast.connect("memory://dropped")
+    hf = holdfast.connect("memory://dropped")
+    lease, known = weakref.ref(hf.lock("x").acquire()), weakref.ref(hf.session)
+    hf.session.runtime.link.listen(*hf.session._receivers, 1.0)
+    (renewer,) = set(threading.enumerate()) - before
+    del hf
+    gc.collect()
+    assert other.lock("x").try_acquire() is None
+    lease().release()
+    eventually(lambda: gc.collect() >= 0 and known() is None and not renewer.is_alive())
+    other.close()
+
+
+def test_a_dropped_client_ends_its_tasks() -> None:
+    async def main() -> None:
+        hf: Any = holdfast.aio.connect("memory://")
+        async with hf.lock("x"):
+            await asyncio.sleep(0)
+        (renewer,) = asyncio.all_tasks() - {asyncio.current_task()}
+        del hf
+        gc.collect()
+        await asyncio.wait([renewer], timeout=60)
+        assert renewer.done()
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+
+    asyncio.run(main())

@@ -1,0 +1,94 @@
+"""The rules of a claim's state machine, and that nothing goes round them."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+import pytest
+
+import holdfast
+from holdfast.core import claim_state as machine
+from holdfast.core.claim_state import DETACHED, HOLDING, LIVE, LOST, NEW, RULES, TELL, ClaimState, Event, Phase
+from holdfast.model import Claim, ClaimStatus, State
+from tests.support.scripted import LOCK, Box
+from tools import claim_table
+
+STEPS = [(event, phase, after or phase, effects) for event, phases, after, effects in RULES for phase in phases]
+
+ADMITTED = ClaimStatus(State.ADMITTED, 7)
+
+
+def held(**options: object) -> ClaimState:
+    """Return a lease of 15 s that was asked for at the time 0."""
+    claim_state = ClaimState(LOCK, Claim("id", 1, 15.0), Box(), **{"renews": True, "max_hold_s": None, **options})
+    claim_state.sent(0.0, str)
+    claim_state.replied(0.0, ADMITTED, 1.0, 1 / 3, 0.0, is_own=True)
+    claim_state.taken(1.0)
+    return claim_state
+
+
+def test_each_event_has_one_rule_for_a_phase() -> None:
+    assert len({(event, phase) for event, phase, _, _ in STEPS}) == len(STEPS)
+    assert {event for event, _, _, _ in STEPS} == set(Event)
+    assert {after for _, _, after, _ in STEPS} == set(Phase)
+
+
+def test_what_has_ended_stays_ended_and_a_holder_never_waits_again() -> None:
+    for _, phase, after, _ in STEPS:
+        assert phase in (NEW, *LIVE) or after not in (NEW, *LIVE)
+        assert phase not in HOLDING or after in HOLDING or after not in (NEW, *LIVE)
+
+
+def test_only_the_callers_own_step_makes_a_holder() -> None:
+    assert {event for event, phase, after, _ in STEPS if after in HOLDING and phase not in HOLDING} == {Event.TAKEN}
+
+
+def test_nothing_follows_a_detach() -> None:
+    assert not [step for step in STEPS if step[1] is DETACHED]
+
+
+def test_each_way_to_a_loss_tells_the_holder_and_no_other_step_does() -> None:
+    for event, phase, after, effects in STEPS:
+        assert (TELL in effects) == (after is LOST and phase is not LOST and event is not Event.FORKED)
+
+
+def test_a_lease_that_has_been_seen_to_run_out_is_not_brought_back_by_a_late_reply() -> None:
+    claim_state = held()
+    assert claim_state.is_over(15.0)
+    assert TELL in claim_state.replied(10.0, ADMITTED, 15.1, 1 / 3, 0.0, is_own=False)
+    assert (claim_state.phase, claim_state.owes_leave) == (LOST, True)
+
+
+def test_a_release_that_its_holder_never_sends_is_left_to_the_renewer() -> None:
+    claim_state = held()
+    claim_state.release(2.0, patience_s=5.0)
+    assert (claim_state.wake_at, claim_state.time_passed(6.9)) == (7.0, ())
+    claim_state.time_passed(7.0)
+    assert claim_state.time_passed(7.0) == (machine.LEAVE,)
+
+
+@pytest.mark.parametrize(("is_attached", "leaves"), [(False, True), (True, False)])
+def test_an_expired_lease_that_the_engine_keeps_is_left_unless_another_may_have_attached_it(
+    is_attached: bool, leaves: bool
+) -> None:
+    claim_state = held(expires=False)
+    if is_attached:
+        claim_state.depend_on(held())
+    claim_state.time_passed(15.0)
+    assert (claim_state.phase, claim_state.owes_leave) == (LOST, leaves)
+
+
+def test_no_other_file_writes_the_state_of_a_claim() -> None:
+    package, writes = Path(holdfast.__file__).parent, set()
+    for path in package.rglob("*.py"):
+        text = path.read_text(encoding="utf-8")
+        if path != Path(machine.__file__) and "claim_state" in text:
+            stores = (one for one in ast.walk(ast.parse(text)) if isinstance(getattr(one, "ctx", None), ast.Store))
+            writes |= {ast.unparse(one) for one in stores if getattr(one, "attr", "") in ClaimState.__slots__}
+    of_other_classes = ("self.", "opening.", "held.", "former.")
+    assert [one for one in writes if not one.startswith(of_other_classes) or "claim_state." in one] == []
+
+
+def test_the_architecture_page_shows_the_current_rules() -> None:
+    assert claim_table.table() in claim_table.PAGE.read_text(encoding="utf-8"), "run `make generate`"
