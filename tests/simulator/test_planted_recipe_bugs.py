@@ -30,7 +30,6 @@ from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.partitions import assignment, loads, preferences
 from holdfast.core.partitions.membership import Membership
-from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.core.session import Session
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
