@@ -119,7 +119,8 @@ class RedisLink(RedisLinkBase):
         body = request.body
         if callable(body):
             return request.parse(self._run(body(), timeout_s))
-        payload = body if (is_plain := type(body) is bytes) else body.ready or body.by_sha()
+        is_plain: bool = type(body) is bytes
+        payload = body if is_plain else body.ready or body.by_sha()
         reply = self._pool.lend(methodcaller("ask", payload, timeout_s), timeout_s)
         if (type(reply) is bytes or type(reply) is int) and (is_plain or reply != body.refusal):
             return request.parse(reply)
