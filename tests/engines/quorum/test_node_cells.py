@@ -16,8 +16,13 @@ REFUSED, DONE, FOREIGN, BEHIND = range(4)
 
 # The numbers around these differ in length, so that they must not be compared as text.
 OURS = Fence("lock:x", 10, "ours", 10)
-EARLIER = [OURS._replace(token=9, claim="earlier", opening=11), OURS._replace(opening=9)]
-LATER = [OURS._replace(token=100, claim="later", opening=1), OURS._replace(opening=100)]
+EARLIER = [
+    Fence("lock:x", 9, "earlier", 11),
+    OURS._replace(opening=9),
+    OURS._replace(token=9),
+    OURS._replace(token=9, opening=11),
+]
+LATER = [Fence("lock:x", 100, "later", 1), OURS._replace(opening=100), OURS._replace(token=100)]
 RIVALS = [OURS._replace(claim="rival"), OURS._replace(claim="rival", opening=11)]
 STRANGERS = [OURS._replace(turnstile="lock:y"), Fence("lock:y", 100, "stranger", 1)]
 NOBODY = Fence("", 0, "", 0)
@@ -124,7 +129,6 @@ def test_a_copy_names_its_writer_however_often_the_fence_was_raised(node: Node) 
 
 
 def test_a_copy_names_no_writer_that_it_does_not_know(node: Node) -> None:
-    node.raise_fence(LATER[0])
     node.ask(scripts.WRITE_BACK, *LATER[0], 200, 1, 11, *CONTENT)
     assert node.copy().writer == ""
 
@@ -146,7 +150,7 @@ def test_a_raised_fence_alone_refuses_the_former_writer(node: Node, fence: Fence
     assert node.copy() == WRITTEN._replace(fence=fence)
 
 
-@pytest.mark.parametrize("fence", [*LATER, LATER[0]._replace(opening=10)], ids=named)
+@pytest.mark.parametrize("fence", LATER, ids=named)
 def test_a_node_that_has_missed_a_part_of_the_opening_takes_no_put(node: Node, fence: Fence) -> None:
     assert node.ask(scripts.COMMIT, *fence, *WRITTEN.stamp, "put", 11) == 0
     assert node.put(fence, 10)[0] == BEHIND
@@ -156,7 +160,7 @@ def test_a_node_that_has_missed_a_part_of_the_opening_takes_no_put(node: Node, f
     assert node.copy() == WRITTEN._replace(fence=fence)
 
 
-@pytest.mark.parametrize("fence", [*LATER, LATER[0]._replace(opening=10)], ids=named)
+@pytest.mark.parametrize("fence", LATER, ids=named)
 def test_an_opening_stamps_the_content_and_forgets_the_last_put(node: Node, fence: Fence) -> None:
     node.open(fence)
     assert node.copy() == Copy(fence, (fence.token, fence.opening, 11), "old", {"k": "1"}, writer=fence.claim)
@@ -203,9 +207,7 @@ def test_a_read_returns_what_it_asks_for(node: Node) -> None:
 
 @pytest.mark.parametrize("script", ["restore", "write_back"])
 class TestCopying:
-    @pytest.mark.parametrize(
-        ("fence", "version"), [(OURS, 11), *((one, 2) for one in (*LATER, LATER[0]._replace(opening=10)))], ids=named
-    )
+    @pytest.mark.parametrize(("fence", "version"), [(OURS, 11), *((one, 2) for one in LATER)], ids=named)
     def test_a_newer_copy_replaces_all_content(self, node: Node, script: str, fence: Fence, version: int) -> None:
         assert getattr(node, script)(fence, version) == 1
         assert node.copy() == copied(fence, version)
@@ -242,6 +244,11 @@ def test_a_copy_does_not_replace_another_put_of_the_same_version(node: Node) -> 
     assert node.write_back(OURS, 10, "other") == 0
     node.restore(OURS, 10)
     assert node.copy() == WRITTEN
+
+
+def test_a_newer_copy_is_taken_although_its_put_has_the_same_id(node: Node) -> None:
+    assert node.write_back(OURS, 11, "put") == 1
+    assert node.copy() == copied(OURS, 11)._replace(op="put")
 
 
 def test_the_copy_of_an_opening_has_no_value_and_no_put(node: Node) -> None:

@@ -16,6 +16,7 @@ from holdfast.model import Claim, Fence, State, Turnstile
 from tests.support.redis_scripts import HOUR_S, TICK_S, ScriptClient, ScriptServer
 
 LOCK, SEMAPHORE = Turnstile("lock", "x", 1), Turnstile("semaphore", "x", 1)
+OTHER = Turnstile("lock", "y", 1)
 LOCK_KEY = "holdfast:{:lock:x}:h"
 TTL_S = 10.0
 
@@ -51,6 +52,13 @@ def use(client: ScriptClient, turnstile: Turnstile, id: str) -> int:
     return status.token
 
 
+def warm_up(client: ScriptClient, turnstile: Turnstile) -> None:
+    """Use a lock until it has reserved tokens, so that the next requests may take the fast paths."""
+    for id in "pqr":
+        client.server.now_s += TICK_S
+        use(client, turnstile, id)
+
+
 def renew(client: ScriptClient, turnstile: Turnstile, id: str, ttl_s: float = TTL_S) -> State:
     return client.renew((turnstile, claim(id, ttl_s)))[id].state
 
@@ -63,10 +71,123 @@ def texts(server: ScriptServer) -> list[str]:
     return [text for _, text in server.messages()]
 
 
+@each_layout
+@pytest.mark.parametrize("ids", ["a", "ab"])
+@pytest.mark.parametrize("late_s", [-TICK_S, 0.0, TICK_S])
+@pytest.mark.parametrize("ttl_s", [TTL_S, 2 * TTL_S])
+def test_a_renewal_restarts_a_lease_until_its_end_and_never_revives_it(
+    client: ScriptClient, turnstile: Turnstile, ids: str, late_s: float, ttl_s: float
+) -> None:
+    queue(client, turnstile, ids)
+    client.server.now_s += TTL_S + late_s
+    assert (renew(client, turnstile, ids[-1], ttl_s) is State.GONE) == (late_s >= 0)
+    assert [view.remaining_s for view in client.claims(turnstile).values()] == ([] if late_s >= 0 else [ttl_s])
+
+
+@each_layout
+def test_a_queue_that_keeps_moving_loses_no_claim_although_nobody_renews(
+    client: ScriptClient, turnstile: Turnstile
+) -> None:
+    for number in range(40):
+        client.server.now_s += 3.0
+        assert client.enter(turnstile, claim(str(number))).state is (State.WAITING if number else State.ADMITTED)
+        if number >= 2:
+            assert client.leave(turnstile, str(number - 2))
+
+
+@each_layout
+@pytest.mark.parametrize("ttl_s", [TTL_S, HOUR_S])
+def test_a_short_claim_does_not_cut_the_renewal_of_a_long_one(
+    client: ScriptClient, turnstile: Turnstile, ttl_s: float
+) -> None:
+    queue(client, turnstile, "a", ttl_s)
+    client.server.now_s += ttl_s / 2
+    renew(client, turnstile, "a", HOUR_S)
+    client.enter(turnstile, claim("b", 1.0))
+    client.server.now_s += HOUR_S - TICK_S
+    assert holders(client, turnstile) == "a"
+
+
+@each_layout
+@pytest.mark.parametrize("ttl_s", [2.0, 50.0])
+def test_the_ttl_of_the_last_renewal_counts_after_the_clock_was_set_back(
+    client: ScriptClient, turnstile: Turnstile, ttl_s: float
+) -> None:
+    queue(client, turnstile, "a")
+    renew(client, turnstile, "a", ttl_s)
+    client.server.now_s -= HOUR_S
+    assert client.claims(turnstile)["a"].remaining_s == ttl_s
+
+
+@each_layout
+@pytest.mark.parametrize("step_s", [0.0, -TICK_S])
+@pytest.mark.parametrize("is_reserved", [False, True])
+def test_a_name_without_keys_gets_no_token_twice(
+    server: ScriptServer, turnstile: Turnstile, step_s: float, is_reserved: bool
+) -> None:
+    if is_reserved:
+        warm_up(ScriptClient(server), OTHER)
+    else:
+        use(ScriptClient(server), OTHER, "a")
+    server.now_s += 1.0
+    tokens = []
+    for id in "abc":
+        tokens.append(use(ScriptClient(server), turnstile, id))
+        server.now_s += step_s
+    assert tokens == sorted(set(tokens))
+
+
+@each_layout
+def test_a_token_exceeds_one_that_the_first_release_issued_in_the_same_microsecond(
+    client: ScriptClient, turnstile: Turnstile
+) -> None:
+    use(client, OTHER, "a")
+    client.server.now_s += 1.0
+    token = int(client.server.now_s) * 10**6
+    client.server.command("SET", client.engine.changed_channel(turnstile)[:-1] + b"t", str(token))
+    assert use(client, turnstile, "b") > token
+
+
+@pytest.mark.parametrize("count", [2, 3, 15])
+@pytest.mark.parametrize("is_contended", [False, True])
+def test_tokens_of_the_fast_paths_are_not_issued_again_after_the_lock_has_expired(
+    client: ScriptClient, count: int, is_contended: bool
+) -> None:
+    for number in range(count):
+        client.server.now_s += 1.0
+        token = client.enter(LOCK, claim(str(number), 100.0)).token
+        if not is_contended:
+            ScriptClient(client.server).leave(LOCK, str(number))  # another client does not delete the hash
+    client.server.command("DEL", LOCK_KEY)  # as when it expires
+    client.server.now_s -= TICK_S
+    assert use(client, LOCK, "last") > token
+
+
+def test_a_claim_that_does_not_wait_is_admitted_behind_many_batches_of_expired_waiters() -> None:
+    client, turnstile = ScriptClient(ScriptServer(BATCH=2)), Turnstile("semaphore", "x", 5)
+    queue(client, turnstile, "a", HOUR_S)
+    for id in "bcdefgh":
+        client.enter(turnstile, claim(id, weight=5))
+    client.server.now_s += TTL_S
+    assert client.enter(turnstile, claim("z"), nowait=True).state is State.ADMITTED
+
+
+def test_a_lock_that_is_held_in_the_older_layout_takes_waiters_after_the_mark_has_ended(client: ScriptClient) -> None:
+    queue(ScriptClient(client.server, expects_older=True), LOCK, "a", 2 * HOUR_S)
+    client.server.now_s += 1.5 * HOUR_S
+    assert [client.enter(LOCK, claim(id)).state for id in "bc"] == [State.WAITING] * 2
+
+
+@each_layout
+def test_a_listing_counts_holders_and_waiters(client: ScriptClient, turnstile: Turnstile) -> None:
+    queue(client, turnstile, "abc")
+    assert client.call(client.engine.page("")).found == ((turnstile, 1, 2),)
+
+
 @pytest.mark.parametrize("seed", range(12))
 def test_tokens_rise_while_the_clock_stands_still_or_is_set_back(server: ScriptServer, seed: int) -> None:
     rng, clients = random.Random(seed), [ScriptClient(server) for _ in range(2)]
-    tokens: dict[Turnstile, list[int]] = {LOCK: [], Turnstile("lock", "y", 1): [], SEMAPHORE: []}
+    tokens: dict[Turnstile, list[int]] = {LOCK: [], OTHER: [], SEMAPHORE: []}
     steps_s = (0.0, 0.0, *[TICK_S] * 6, -TICK_S, 1.0, -1.0, 4.0, -4.0, 10.0, -10.0, 100.0, -100.0)
     queued: dict[Turnstile, list[str]] = {turnstile: [] for turnstile in tokens}
     for step in range(60):
@@ -97,7 +218,7 @@ def test_tokens_rise_if_the_clock_returns_to_the_last_use_after_the_keys_have_ex
     assert use(client, turnstile, "last") > max(tokens)
 
 
-@pytest.mark.parametrize("other", [Turnstile("lock", "y", 1), SEMAPHORE], ids=["lock", "semaphore"])
+@pytest.mark.parametrize("other", [OTHER, SEMAPHORE], ids=["lock", "semaphore"])
 def test_other_names_do_not_lower_what_a_lock_has_reserved(client: ScriptClient, other: Turnstile) -> None:
     server = client.server
     for number, turnstile in enumerate((LOCK, LOCK, LOCK, other, LOCK)):
@@ -170,9 +291,7 @@ def test_renewed_claims_outlive_the_first_expiry_of_their_keys(
 def test_a_long_lease_outlives_the_keys_of_short_ones(
     client: ScriptClient, turnstile: Turnstile, ids: str, way: str
 ) -> None:
-    for id in "pq":
-        use(client, turnstile, id)
-        client.server.now_s += TICK_S
+    warm_up(client, turnstile)
     queue(client, turnstile, ids)
     client.server.now_s += TICK_S
     client.enter(turnstile, claim("z", HOUR_S if way == "enter" else TTL_S))
@@ -196,7 +315,8 @@ def test_a_tombstone_refuses_a_delayed_request_until_it_expires(
     for step_s in (TICK_S, TOMBSTONE_S - 2 * TICK_S):
         client.server.now_s += step_s
         assert client.enter(turnstile, claim(id)).state is State.TOMBSTONED
-        use(client, turnstile, "other") if not client.claims(turnstile) else client.enter(turnstile, claim("other"))
+        client.enter(turnstile, claim("other"))
+        assert client.leave(turnstile, "other")
         assert client.leave(turnstile, id) == (id in ids)
     client.server.now_s += 2 * TICK_S
     assert client.enter(turnstile, claim(id)).state is State.ADMITTED
@@ -267,8 +387,8 @@ def test_a_look_shows_no_expired_claim_beyond_a_batch() -> None:
 
 
 def test_a_look_shows_the_capacity_of_the_newest_claim(client: ScriptClient) -> None:
-    for id, capacity in zip("abc", (1, 3, 2), strict=True):
-        queue(client, Turnstile("semaphore", "x", capacity), id * 2)
+    for id, capacity in zip("abcd", (1, 1, 3, 2), strict=True):
+        queue(client, Turnstile("semaphore", "x", capacity), id)
     assert client.call(client.engine.look(SEMAPHORE)).capacity == 2
 
 
@@ -309,8 +429,7 @@ def test_a_queue_in_an_unknown_layout_is_refused_and_left_alone(
     client: ScriptClient, turnstile: Turnstile, ids: str
 ) -> None:
     server, key = client.server, client.engine.changed_channel(turnstile)
-    queue(client, turnstile, "pq")
-    client.leave(turnstile, "p"), client.leave(turnstile, "q")
+    warm_up(client, turnstile)
     queue(client, turnstile, ids)
     server.command("HSET", key, "v", "99")
     stored, server.now_s = server.command("HGETALL", key), server.now_s + TICK_S
@@ -364,8 +483,8 @@ def test_free_locks_get_the_older_layout_for_an_hour_after_a_sign_of_the_first_r
     if cause == "setting":
         use(older, SEMAPHORE, "a")
     elif cause == "setting and a held lock":
-        queue(client, Turnstile("lock", "y", 1), "a")
-        queue(older, Turnstile("lock", "y", 1), "b")
+        queue(client, OTHER, "a")
+        queue(older, OTHER, "b")
     else:
         turnstile, token = LOCK if cause == "trace" else SEMAPHORE, int(server.now_s + 5) * 10**6
         server.command("SET", client.engine.changed_channel(turnstile)[:-1] + b"t", str(token), "PX", "60000")

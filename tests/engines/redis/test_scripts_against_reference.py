@@ -23,7 +23,7 @@ from holdfast.engines.memory import MemoryEngine
 from holdfast.engines.redis.first_release import is_exclusive
 from holdfast.errors import Misuse
 from holdfast.model import Change, Claim, ClaimStatus, Fence, Signal, State, Turnstile
-from tests.support.redis_scripts import TICK_S, ScriptClient, ScriptServer
+from tests.support.redis_scripts import HOUR_S, TICK_S, ScriptClient, ScriptServer
 
 INBOXES = ("one", "two", "three")
 PAUSES_S = (0.0, *[TICK_S] * 10, 0.25, 0.25, 1.5, 3.0)
@@ -73,6 +73,7 @@ class History:
         self.ttls_s = self.rng.choice(([8.0], [200.0], [8.0, 8.0, 2.0, 20.0], [200.0, 200.0, 8.0, 2000.0]))
         self.length = self.rng.choice((1, 3, 6))
         self.leaps = self.rng.choice((0.03, 0.15))
+        self.leaves_tombstones = seed % 2 == 0  # a single one keeps a lock off the fast paths for minutes
 
     def run(self, steps: int) -> None:
         try:
@@ -80,6 +81,8 @@ class History:
                 self.step(self.rng.choice(self.names))
             for name in self.names:
                 self.look(name)
+            self.server.now_s += 25 * HOUR_S
+            assert self.server.command("KEYS", "*") == []
         except AssertionError as failure:
             failure.add_note("\n".join(self.log[-30:]))
             raise
@@ -168,6 +171,10 @@ class History:
     def leave(self, name: Name) -> None:
         id, tombstone = self.pick(name).id, self.rng.random() < 0.2
         before = list(self.entries(name))
+        if not self.leaves_tombstones:
+            tombstone = False
+            if id not in before or self.entries(name)[id].ends_at <= self.server.now_s:
+                return
         expected, found = self.ask("leave", name.turnstile, id, tombstone)
         had_entered = name.first_ends.pop(id, None) is not None
         if found != expected:
