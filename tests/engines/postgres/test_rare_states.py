@@ -31,17 +31,21 @@ CALLS: dict[str, Callable[[Checked], Step]] = {
     "try": lambda name: name.enter(claim("new"), nowait=True),
     "renew": lambda name: name.renew(claim("a")),
     "leave": lambda name: name.leave("a"),
+    "pass on": lambda name: name.pass_on("a") if "a" in name.turn_locks else name.leave("a"),
     "leave unknown": lambda name: name.leave("unknown"),
     "look": lambda name: name.look(),
 }
 
 
 def queue(database: Database, ids: str, name: str = "x") -> Checked:
-    """Return a lock with claims that have all waited in turn, if there are several. "a" is the first."""
-    lock = Checked(database, "lock", name)
-    ahead = "yz" if len(ids) > 1 else ""
+    return fill(Checked(database, "lock", name), ids)
+
+
+def fill(lock: Checked, ids: str, **ttls_s: float) -> Checked:
+    """Give a free lock a claim for each letter. If there are several, all have waited in turn, even the holder."""
+    database, ahead = lock.database, "yz" if len(ids) > 1 else ""
     for id in ahead + ids:
-        database.run(lock.enter_in_turn(claim(id)))
+        database.run(lock.enter_in_turn(claim(id, ttls_s.get(id, 10.0))))
     for id in ahead:
         database.run(lock.pass_on(id) if id in lock.turn_locks else lock.leave(id))
     return lock
@@ -51,7 +55,7 @@ def await_turn(address: bytes = b":lock:x", wait_ms: int = 0) -> Request[bytes]:
     return Request("await", (schema.AWAIT_TURN, (address, b"%d" % wait_ms)), bytes)
 
 
-@pytest.mark.parametrize("call", CALLS)
+@pytest.mark.parametrize("call", [call for call in CALLS if call != "pass on"])
 @pytest.mark.parametrize("ids", ["a", "abc"])
 def test_after_the_clock_is_set_back_tokens_rise_and_no_lease_outlasts_its_ttl(
     database: Database, ids: str, call: str
@@ -66,11 +70,19 @@ def test_after_the_clock_is_set_back_tokens_rise_and_no_lease_outlasts_its_ttl(
     lock.peek()
 
 
+def test_a_clock_that_is_set_back_renews_no_lease(database: Database) -> None:
+    lock = queue(database, "ab")
+    database.advance(5.0)
+    database.run(lock.renew(claim("b")))
+    database.advance(-2.0)
+    assert [view.remaining_s for view in database.run(lock.look()).claims] == [7.0, 10.0]
+
+
 @pytest.mark.parametrize("call", ["enter", "enter in turn", "pass on"])
 def test_a_fast_path_does_not_hide_from_later_calls_that_the_clock_was_set_back(database: Database, call: str) -> None:
     lock = queue(database, "abc")
     database.advance(-TICK_S)
-    database.main.call((lock.pass_on("a") if call == "pass on" else CALLS[call](lock)).request)
+    database.main.call(CALLS[call](lock).request)
     assert {view.remaining_s for view in database.main.call(lock.look().request).claims} == {10.0}
 
 
@@ -88,6 +100,111 @@ def test_a_lease_that_ends_while_a_call_waits_for_the_row_has_ended_for_that_cal
     database.side.sql("COMMIT")
     step.check(database.main.receive(step.request), database.main.notifications())
     lock.peek()
+
+
+@pytest.mark.parametrize("call", CALLS)
+@pytest.mark.parametrize(("ttls_s", "age_s"), [([1], 1), ([1, 9, 9], 1), ([9, 1, 9], 1), ([9, 9, 1], 1), ([1], 2)])
+def test_a_lease_has_ended_for_a_call_that_comes_at_its_end(
+    database: Database, ttls_s: list[float], age_s: float, call: str
+) -> None:
+    ttl_of = dict(zip("abc", ttls_s, strict=False))
+    lock = fill(Checked(database, "lock", "x"), "".join(ttl_of), **ttl_of)
+    database.advance(age_s)
+    database.run(CALLS[call](lock))
+    lock.peek()
+
+
+@pytest.mark.parametrize("call", CALLS)
+@pytest.mark.parametrize("ids", ["a", "abc"])
+def test_a_call_leaves_another_name_with_the_same_ids_and_tokens_alone(database: Database, ids: str, call: str) -> None:
+    other, lock = queue(database, ids, "other"), queue(database, ids)
+    database.advance(TICK_S)
+    database.run(CALLS[call](lock))
+    lock.peek()
+    other.peek()
+
+
+@pytest.mark.parametrize("call", ["leave", "pass on"])
+@pytest.mark.parametrize("ids", ["ab", "abc"])
+def test_a_holder_is_wanted_only_if_a_claim_has_waited_behind_it(database: Database, ids: str, call: str) -> None:
+    lock = queue(database, ids)
+    database.run(CALLS[call](lock))
+    database.run(lock.leave("c"))
+    database.run(lock.renew(claim("b")))
+    database.run(lock.enter(claim("d")))
+
+
+@pytest.mark.parametrize("call", ["enter", "enter in turn", "try"])
+def test_a_lock_that_was_wanted_is_free_once_its_holder_has_left(database: Database, call: str) -> None:
+    lock = queue(database, "a")
+    for step in (lock.enter(claim("b"), nowait=True), lock.leave("a"), CALLS[call](lock), lock.renew(claim("new"))):
+        database.run(step)
+
+
+@pytest.mark.parametrize("holder_s", [1.0, 9.0])
+@pytest.mark.parametrize("leaver", "bc")
+def test_a_waiter_learns_of_the_lease_ahead_and_of_its_turn_when_another_waiter_leaves(
+    database: Database, leaver: str, holder_s: float
+) -> None:
+    lock = fill(Checked(database, "lock", "x"), "abcd", a=holder_s)
+    database.run(lock.leave(leaver))
+    for id in lock.claims:
+        database.run(lock.pass_on(id))
+
+
+def test_a_waiter_that_leaves_switches_only_the_claim_behind_it_to_notifications(database: Database) -> None:
+    """Both locks have the same ids and tokens."""
+    other, lock = queue(database, "abcde", "other"), queue(database, "abcde")
+    database.run(lock.leave("b"))
+    database.run(lock.leave("c"))
+    notified = []
+    for name in (lock, other):
+        for id in name.claims:
+            release = name.pass_on(id)
+            reply, sent = database.main.call(release.request), database.main.notifications()
+            release.check(reply, sent)
+            notified += [(name, bytes.fromhex(payload[1:])) for _, payload in sent]
+            other.peek()
+    assert notified == [(lock, b"d")]
+
+
+@pytest.mark.parametrize("id", ["b", "c", "unknown"])
+def test_the_token_of_the_holder_passes_nothing_on_for_another_claim(database: Database, id: str) -> None:
+    lock = queue(database, "abc")
+    lock.turn_locks[id] = lock.turn_locks["a"]
+    database.run(lock.pass_on(id))
+    lock.peek()
+
+
+@pytest.mark.parametrize("call", ["enter", "enter in turn"])
+def test_a_queue_refuses_a_claim_with_another_capacity(database: Database, call: str) -> None:
+    lock = Checked(database, "lock", "x")
+    for id in "abc":
+        database.run(lock.enter(claim(id), 2))
+    assert database.run(CALLS[call](lock)) == [b"C", b"2"]
+
+
+@pytest.mark.parametrize("ids", ["a", "abc"])
+@pytest.mark.parametrize("call", ["renew", "leave", "enter in turn"])
+def test_a_holder_whose_connection_has_closed_is_gone_for_the_next_call(
+    database: Database, call: str, ids: str
+) -> None:
+    lock = Checked(database, "lock", "x")
+    database.main.sql("SELECT @.tie('one')")
+    for id in ids:
+        database.run(lock.enter(claim(id), tied=id == "a"))
+    database.main.sql("UPDATE @.client SET pid = 0")
+    lock.closed.add("one")
+    database.run(CALLS[call](lock))
+    lock.peek()
+
+
+def test_a_waiter_that_the_first_release_stored_without_a_capacity_gets_that_of_its_queue(database: Database) -> None:
+    semaphore = Checked(database, "semaphore", "x")
+    for id in "abcd":
+        database.run(semaphore.enter(claim(id), 2))
+    database.main.sql("UPDATE @.claim SET capacity = NULL")
+    database.run(semaphore.leave("a"))
 
 
 @pytest.mark.parametrize("main_first", [True, False])
@@ -113,6 +230,16 @@ def test_two_first_uses_of_a_name_share_one_queue(database: Database, call: str,
     lock.peek()
 
 
+def test_a_call_that_comes_second_in_creating_a_name_still_locks_its_row(database: Database) -> None:
+    lock = queue(database, "a")
+    database.side.sql("BEGIN; SELECT @.found(':lock:x')")
+    release = lock.leave("a")
+    database.main.send(release.request)
+    assert database.side.blocks(database.main)
+    database.side.sql("COMMIT")
+    assert database.main.receive(release.request)
+
+
 @pytest.mark.parametrize("call", ["enter", "enter in turn", "leave"])
 @pytest.mark.parametrize("age_s", [TOMBSTONE_S - TICK_S, TOMBSTONE_S])
 @pytest.mark.parametrize("others", ["none", "waiters", "a later tombstone"])
@@ -123,15 +250,24 @@ def test_a_tombstone_answers_for_its_claim_until_it_ends(
     for name in (lock, other):
         database.run(name.leave("a", tombstone=True))
         database.advance(TICK_S)
+    if others == "a later tombstone":
+        database.run(lock.leave("b"))
     database.advance(age_s - 2 * TICK_S)
     for id in "bc" if others == "waiters" else "":
         database.run(lock.enter(claim(id)))
-    if others == "a later tombstone":
-        database.run(lock.leave("b"))
     for name in (lock, other):
         enter = name.enter if call == "enter" else name.enter_in_turn
         database.run(name.leave("a") if call == "leave" else enter(claim("a")))
         name.peek()
+
+
+@pytest.mark.parametrize("call", ["enter", "enter in turn"])
+def test_watchers_hear_of_a_claim_that_joins_their_queue_without_announcing(database: Database, call: str) -> None:
+    lock = Checked(database, "lock", "x")
+    for id in "ab":
+        database.run(lock.enter(claim(id), announces=True))
+    database.run(CALLS[call](lock))
+    database.run(lock.leave("a"))
 
 
 def test_one_call_renews_each_claim_by_its_own_ttl_and_answers_for_each(database: Database) -> None:
@@ -169,22 +305,17 @@ def test_a_listing_has_the_names_in_its_range_that_have_a_live_claim(database: D
 def test_a_release_wakes_the_next_waiter_after_its_commit_and_without_a_notification(
     database: Database, behind: str
 ) -> None:
-    lock, main, side = queue(database, "a"), database.main, database.side
-    database.run(lock.enter_in_turn(claim("ahead")))
-    database.run(lock.leave("a"))
-    database.run(lock.enter(claim("gone")))
-    database.run(lock.leave("gone"))
-    database.run(lock.enter_in_turn(claim("holder")))
+    lock, main, side = queue(database, "ah"), database.main, database.side
     waiting = lock.enter_in_turn(claim("b"))
     waiting.check(side.call(waiting.request), side.notifications())
     for id in behind:
         database.run(lock.enter(claim(id)))
-    database.run(lock.pass_on("ahead"))
+    database.run(lock.pass_on("a"))
     assert side.call(await_turn(wait_ms=1)) == b""
     side.send(await_turn())
     assert main.blocks(side)
     main.sql("BEGIN")
-    release = lock.pass_on("holder")
+    release = lock.pass_on("h")
     reply = main.call(release.request)
     assert main.blocks(side)
     main.sql("COMMIT")
@@ -267,16 +398,31 @@ def test_new_names_delete_only_turnstiles_that_were_unused_for_an_hour(database:
     assert database.main.call(names["used"].enter(claim("c")).request)[0] == b"%d" % State.TOMBSTONED
 
 
+def test_an_idle_turnstile_that_is_taken_just_before_its_deletion_is_kept(database: Database) -> None:
+    lock = queue(database, "a")
+    database.run(lock.leave("a"))
+    database.advance(2 * HOUR_S)
+    # The search for idle turnstiles does not need this table, but their deletion does.
+    database.side.sql("BEGIN; LOCK @.tombstone")
+    deletion = Request("delete", (schema.Statement("delete_idle", (schema.INT8,)), (b"0",)), bytes)
+    database.main.send(deletion)
+    assert database.side.blocks(database.main)
+    step = lock.enter(claim("b"))
+    step.check(database.side.call(step.request), set())
+    database.side.sql("COMMIT")
+    database.main.receive(deletion)
+    lock.peek()
+
+
 def requests(database: Database) -> dict[str, Request[object]]:
     """Return a request for each function that locks a row, on a lock and a cell that are in use."""
     lock, engine = queue(database, "abc"), database.engine
     database.main.call(engine.open("x", FENCE))
     turn_lock = lock.turn_locks["a"]
     found = {name: call(lock).request for name, call in CALLS.items()}
-    for tombstone in (False, True):
-        lock.turn_locks["a"] = turn_lock
-        found["pass on" + " with a tombstone" * tombstone] = lock.pass_on("a", tombstone=tombstone).request
+    lock.turn_locks["a"] = turn_lock
     return found | {
+        "pass on with a tombstone": lock.pass_on("a", tombstone=True).request,
         "leave with a tombstone": lock.leave("a", tombstone=True).request,
         "open": engine.open("x", FENCE),
         "put": engine.put("x", FENCE, 1, "op", b"", []),
@@ -302,28 +448,56 @@ def test_only_a_plain_release_is_answered_before_it_is_on_disk(database: Databas
     assert hasty == {"leave", "leave unknown", "pass on"}
 
 
-@pytest.mark.parametrize(
-    ("ids", "call", "claim_rows"),
-    [
-        ("", "enter", 0),
-        ("a", "renew", 0),
-        ("a", "leave", 0),
-        ("abc", "enter", 1),
-        ("abc", "enter in turn", 1),
-        ("abc", "renew", 1),
-        ("abc", "leave", 1),
-    ],
-)
-def test_a_common_call_writes_the_turnstile_once_and_no_claim_but_its_own(
-    database: Database, ids: str, call: str, claim_rows: int
-) -> None:
-    lock = queue(database, ids)
+def cost(database: Database, step: Step) -> tuple[int, int, int]:
+    """Return how often a step searches the table of turnstiles, and how many turnstiles and claims it writes."""
+    writes = "n_tup_ins + n_tup_upd + n_tup_del"
     count = (
-        "SELECT n_tup_ins + n_tup_upd + n_tup_del FROM pg_stat_xact_user_tables"
-        " WHERE relid IN ('@.claim'::regclass, '@.turnstile'::regclass) ORDER BY relname"
+        f"SELECT * FROM (SELECT seq_scan + idx_scan, {writes} FROM pg_stat_xact_user_tables"
+        f" WHERE relid = '@.turnstile'::regclass) t, (SELECT {writes} FROM pg_stat_xact_user_tables"
+        " WHERE relid = '@.claim'::regclass) c"
     )
     database.main.sql("BEGIN")
-    before = database.main.sql(count)
-    database.main.call(CALLS[call](lock).request)
-    after = database.main.sql(count)
-    assert [int(new) - int(old) for (old,), (new,) in zip(before, after, strict=True)] == [claim_rows, 1]
+    (before,) = database.main.sql(count)
+    database.main.call(step.request)
+    (after,) = database.main.sql(count)
+    database.main.sql("ROLLBACK")
+    searches, turnstiles, claims = (int(new) - int(old) for old, new in zip(before, after, strict=True))
+    return searches, turnstiles, claims
+
+
+@pytest.mark.parametrize(
+    ("ids", "call"),
+    [("", "enter"), ("a", "renew"), ("a", "leave"), ("abc", "enter"), ("abc", "enter in turn"), ("abc", "pass on")],
+)
+def test_a_fast_path_finds_and_writes_the_turnstile_once(database: Database, ids: str, call: str) -> None:
+    lock = Checked(database, "lock", "x")
+    database.run(lock.leave("leaves a tombstone"))
+    database.advance(TOMBSTONE_S)
+    fill(lock, ids)
+    assert cost(database, CALLS[call](lock)) == (1, 1, len(ids) > 1)
+
+
+@pytest.mark.parametrize(
+    ("ids", "call", "writes"),
+    [("", "look", 0), ("ab", "look", 0), ("ab", "try", 0), ("ab", "renew", 1), ("ab", "leave", 1)],
+)
+def test_while_no_lease_ends_a_call_writes_no_more_than_it_changes(
+    database: Database, ids: str, call: str, writes: int
+) -> None:
+    lock = Checked(database, "lock", "x")
+    database.run(lock.leave("creates the row"))
+    fill(lock, ids)
+    assert cost(database, CALLS[call](lock))[1:] == (writes, writes)
+
+
+@pytest.mark.parametrize("size", [0, 2000])
+def test_a_look_after_any_call_writes_nothing_until_a_lease_ends(database: Database, size: int) -> None:
+    lock = queue(database, "a")
+    database.run(lock.leave("a"))
+    database.run(lock.enter(claim("a", payload=bytes(size))))
+    if not size:
+        database.run(lock.look())
+    entries = [lock.enter(claim(id, payload=bytes(size))) for id in "bc"]
+    for step in (*entries, lock.enter_in_turn(claim("d")), lock.renew(claim("a")), lock.leave("a"), lock.look()):
+        assert cost(database, lock.look())[1:] == (0, 0)
+        database.run(step)
