@@ -148,13 +148,13 @@ def test_a_token_exceeds_one_that_the_first_release_issued_in_the_same_microseco
     assert use(client, turnstile, "b") > token
 
 
-@pytest.mark.parametrize("count", [2, 3, 15])
+@pytest.mark.parametrize("count", [2, 3, 9, 15])
 @pytest.mark.parametrize("is_contended", [False, True])
 def test_tokens_of_the_fast_paths_are_not_issued_again_after_the_lock_has_expired(
     client: ScriptClient, count: int, is_contended: bool
 ) -> None:
     for number in range(count):
-        client.server.now_s += 1.0
+        client.server.now_s += 1.5
         token = client.enter(LOCK, claim(str(number), 100.0)).token
         if not is_contended:
             ScriptClient(client.server).leave(LOCK, str(number))  # another client does not delete the hash
@@ -182,6 +182,46 @@ def test_a_lock_that_is_held_in_the_older_layout_takes_waiters_after_the_mark_ha
 def test_a_listing_counts_holders_and_waiters(client: ScriptClient, turnstile: Turnstile) -> None:
     queue(client, turnstile, "abc")
     assert client.call(client.engine.page("")).found == ((turnstile, 1, 2),)
+
+
+@each_layout
+@pytest.mark.parametrize(("holder_s", "order"), [(1.0, "cb"), (TTL_S, "acb")])
+def test_an_expired_waiter_that_enters_again_is_the_last(
+    client: ScriptClient, turnstile: Turnstile, holder_s: float, order: str
+) -> None:
+    for id, ttl_s in zip("abc", (holder_s, 1.0, TTL_S), strict=True):
+        queue(client, turnstile, id, ttl_s)
+    client.server.now_s += 1.0
+    assert client.enter(turnstile, claim("b")).state is State.WAITING
+    for id in order:
+        assert holders(client, turnstile) == id
+        assert client.leave(turnstile, id)
+    assert not client.claims(turnstile)
+
+
+@each_layout
+def test_a_claim_is_admitted_at_once_behind_a_queue_that_has_expired(
+    client: ScriptClient, turnstile: Turnstile
+) -> None:
+    queue(client, turnstile, "abc", 2.0)
+    client.server.now_s += 2.0
+    assert client.enter(turnstile, claim("z", 2.0)).state is State.ADMITTED
+
+
+@each_layout
+def test_waiters_that_enter_in_one_microsecond_get_rising_tokens(client: ScriptClient, turnstile: Turnstile) -> None:
+    queue(client, turnstile, "abc")
+    client.server.now_s += 1.0
+    tokens = [client.enter(turnstile, claim(id)).token for id in "def"]
+    assert tokens == sorted(set(tokens))
+
+
+@pytest.mark.parametrize("held", ["xy", "x", "y"])
+def test_one_renewal_answers_for_each_of_its_locks(client: ScriptClient, held: str) -> None:
+    items = [(lock, claim(lock.name)) for lock in (LOCK, OTHER)]
+    tokens = {one.id: client.enter(lock, one).token for lock, one in items if one.id in held}
+    client.server.now_s += 1.0
+    assert {id: status.token for id, status in client.renew(*items).items()} == {"x": 0, "y": 0, **tokens}
 
 
 @pytest.mark.parametrize("seed", range(12))
