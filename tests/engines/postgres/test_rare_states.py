@@ -141,12 +141,12 @@ def test_a_lock_that_was_wanted_is_free_once_its_holder_has_left(database: Datab
         database.run(step)
 
 
-@pytest.mark.parametrize("holder_s", [1.0, 9.0])
+@pytest.mark.parametrize("short", ["a", "b", "none"])
 @pytest.mark.parametrize("leaver", "bc")
 def test_a_waiter_learns_of_the_lease_ahead_and_of_its_turn_when_another_waiter_leaves(
-    database: Database, leaver: str, holder_s: float
+    database: Database, leaver: str, short: str
 ) -> None:
-    lock = fill(Checked(database, "lock", "x"), "abcd", a=holder_s)
+    lock = fill(Checked(database, "lock", "x"), "abcd", **{short: 1.0})
     database.run(lock.leave(leaver))
     for id in lock.claims:
         database.run(lock.pass_on(id))
@@ -166,6 +166,21 @@ def test_a_waiter_that_leaves_switches_only_the_claim_behind_it_to_notifications
             notified += [(name, bytes.fromhex(payload[1:])) for _, payload in sent]
             other.peek()
     assert notified == [(lock, b"d")]
+
+
+def test_the_claim_behind_a_waiter_is_the_next_of_its_own_name(database: Database) -> None:
+    """The tokens of the locks alternate. Only the other has a lease that ends soon, so no waiter needs to check."""
+    lock, other = queue(database, "ab"), fill(Checked(database, "lock", "other"), "ab", a=2.0)
+    for id in "cde":
+        for name in (other, lock):
+            database.advance(TICK_S)
+            database.run(name.enter_in_turn(claim(id)))
+    notified = []
+    for step in (lock.leave("d"), *map(lock.pass_on, "abc")):
+        reply, sent = database.main.call(step.request), database.main.notifications()
+        step.check(reply, sent)
+        notified.append([bytes.fromhex(payload[1:]) for _, payload in sent])
+    assert notified == [[], [], [], [b"e"]]
 
 
 @pytest.mark.parametrize("id", ["b", "c", "unknown"])
