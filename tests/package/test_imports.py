@@ -38,7 +38,7 @@ SHOWN_THERE = {("aio/__init__.py", "holdfast.store.client.aio.ShardedStore")}
 FILES_OF_THEIR_OWN = {("job_input.py", "sqlite3")}
 """Where it is no engine's client: a temporary file."""
 
-BESIDE_OURS = (ROOT / "lab" / "servers", ROOT / "lab" / "rivals")
+BESIDE_OURS = (ROOT / "lab" / "servers", ROOT / "lab" / "clusters", ROOT / "lab" / "rivals")
 """Servers of one's own are asked whether they are well, and rivals use the clients that they use."""
 
 

@@ -42,6 +42,8 @@ def said(*options: str) -> str:
          "'hope' is not a valid choice; choose from: counter, set, semaphore, rwlock, election, partitions, cells"),
         (("--rival", "hope"), "'hope' is not a valid choice; choose from: redis-py, python-redis-lock, pottery"),
         (("--rival", "kazoo", *GIVEN), "--rival cannot be combined with --engine"),
+        (("--cluster", "etcd", *GIVEN), "--cluster and --event cannot be combined with --engine"),
+        (("--cluster", "etcd", "--event", "reshard"), "does not apply to etcd: it applies to redis-cluster"),
         (("--engine", "rdeis"),
          "neither a URL nor one of the engines that can be started for the test: sqlite, redis, quorum"),
         (("--engine", "redsi://x"), "no engine is called 'redsi'"),

@@ -17,6 +17,9 @@ import click
 from ...engines import engine_for
 from ...errors import HoldfastError, Misuse, Unsupported
 from ...lab import report
+from ...lab.clusters.catalog import CLUSTERS, scenarios
+from ...lab.clusters.events import EVENTS
+from ...lab.clusters.scenario import run_scenarios
 from ...lab.rivals import RIVALS
 from ...lab.rivals.beside import ENDURED, beside
 from ...lab.servers import NotInstalled
@@ -24,7 +27,7 @@ from ...lab.storm.addresses import is_local
 from ...lab.storm.crew import Interrupted
 from ...lab.storm.plan import FAULTS, StormPlan
 from ...lab.storm.storm import StormOutcome, impossible_faults, run, unsupported_workloads
-from ...lab.storm.targets import SITES, StormTarget, existing_target, started_target
+from ...lab.storm.targets import SITES, TTL_S, StormTarget, existing_target, started_target
 from ...lab.storm.workloads import WORKLOADS
 from ..processes.signals import ENDING, handling
 from .output import say
@@ -42,8 +45,11 @@ all faults are repaired, and everything that the processes recorded is checked.
   holdfast storm --engine redis://localhost --for 60s     # your engine; only processes of the test are disturbed
   holdfast storm --workload counter,set --faults pause,kill --seed 7
   holdfast storm --rival redis-py,kazoo                   # other libraries' locks under the same faults
+  holdfast storm --cluster sentinel --event failover      # a real cluster, and what happens to it
 
 Engines that can be started: {places}.
+
+Clusters: {clusters}. Each event takes about a minute, and writes result.json.
 
 \b
 Workloads:
@@ -51,6 +57,9 @@ Workloads:
 \b
 Faults:
 {faults}
+\b
+Events of clusters:
+{events}
 \b
 Rivals:
 {rivals}
@@ -76,6 +85,8 @@ def _listed(known: dict[str, str]) -> str:
     cls=Verb,
     help=HELP.format(
         places=", ".join(SITES),
+        clusters=", ".join(CLUSTERS),
+        events=_listed({name: one.title for name, one in EVENTS.items()}),
         rivals=_listed({name: one.note for name, one in RIVALS.items()}),
         workloads=_listed({name: kind.title for name, kind in WORKLOADS.items()}),
         faults=_listed(
@@ -126,10 +137,8 @@ def _listed(known: dict[str, str]) -> str:
 @click.option(
     "--ttl",
     type=DurationType(most=7 * 86400, above_zero=True),
-    default="2s",
-    show_default=True,
     metavar="TIME",
-    help="The length (TTL) of the leases in the test. A length below the engine's minimum is raised to that minimum.",
+    help="The length (TTL) of the leases, raised to the engine's minimum.  [default: 2s; on clusters, 15s]",
 )
 @click.option(
     "--out",
@@ -142,6 +151,10 @@ def _listed(known: dict[str, str]) -> str:
     type=NameList(RIVALS),
     help="Compare holdfast with these other lock libraries, by running the same fault-injection test on each.",
 )
+@list_option(
+    "--cluster", "clusters", type=NameList(CLUSTERS), help="Start these clusters, and put each through events."
+)
+@list_option("--event", "events", type=NameList(EVENTS), help="Put clusters through only these events.")
 @click.option(
     "--yes", is_flag=True, help="Do not ask for confirmation before testing an engine that runs on another machine."
 )
@@ -152,13 +165,23 @@ def command(
     faults: list[str] | None,
     members: int,
     seed: int | None,
-    ttl: float,
+    ttl: float | None,
     out: Path | None,
     rivals: list[str] | None,
+    clusters: list[str] | None,
+    events: list[str] | None,
     yes: bool,
 ) -> None:
     seed = secrets.randbelow(1_000_000) if seed is None else seed
     folder = out or Path(f"holdfast-storm-{time.strftime('%Y%m%d-%H%M%S')}-{seed}")
+    if clusters or events:
+        if engines or workloads or faults or rivals:
+            raise Misuse("--cluster and --event cannot be combined with --engine, --workload, --faults or --rival")
+        check_new([folder / "-".join(one) for one in scenarios(clusters, events)])
+        with delayed_interrupts() as check:
+            kept = run_scenarios(scenarios(clusters, events), folder, ttl, check, click.echo)
+        sys.exit(not kept)
+    ttl = ttl or TTL_S
     if rivals is not None:
         if engines or workloads:
             raise Misuse(

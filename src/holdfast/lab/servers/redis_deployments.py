@@ -41,7 +41,7 @@ def ask(port: int, *words: Any, password: str = "") -> Any:
 
     The further arguments are the words of the command, as in ``ask(6379, "INFO", "replication")``.
     """
-    made: Any = redis.Redis(port=port, password=password or None, socket_timeout=5, protocol=2)
+    made: Any = redis.Redis("127.0.0.1", port, password=password or None, socket_timeout=5, protocol=2)
     with made as client:
         client.response_callbacks.clear()
         return client.execute_command(*words)

@@ -1,0 +1,66 @@
+"""The deployments that a storm can start, and the events that apply to each."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Any, NamedTuple
+
+from ...errors import Misuse
+from .deployment import Deployment, Ground
+from .events import EVENTS
+
+
+class ClusterKind(NamedTuple):
+    """One kind of deployment."""
+
+    title: str
+    client: str
+    """The server's own client, whose pause is measured beside holdfast's."""
+    where: str
+    """The module and the class. They are imported late, since the client may not be installed."""
+    events: tuple[str, ...]
+
+    def build(self, ground: Ground) -> Deployment[Any]:
+        module, name = self.where.split(":")
+        made: Deployment[Any] = getattr(import_module(f"{__package__}.{module}"), name)(ground)
+        return made
+
+
+def _events(*more: str) -> tuple[str, ...]:
+    return tuple(name for name in EVENTS if name in more or name not in ("failover", "follower", "reshard", "login"))
+
+
+CLUSTERS = {
+    "sentinel": ClusterKind("Sentinel", "redis-py", "on_redis:Sentinels", _events("failover", "follower")),
+    # With its only replica gone, such a deployment confirms nothing. So only events after which it is whole apply.
+    "sentinel-wait": ClusterKind(
+        "Sentinel with wait_replicas=1",
+        "redis-py",
+        "on_redis:WaitingSentinels",
+        ("failover", "rolling", "cut", "return", "wake"),
+    ),
+    "redis-cluster": ClusterKind(
+        "Redis Cluster", "redis-py", "on_redis:RedisShards", _events("failover", "follower", "reshard")
+    ),
+    "quorum": ClusterKind("Redis quorum", "redis-py", "on_redis:IndependentRedis", _events()),
+    "etcd": ClusterKind("etcd", "HTTP API", "on_etcd:EtcdMembers", _events("failover", "follower", "login")),
+    "zookeeper": ClusterKind("ZooKeeper", "kazoo", "on_zookeeper:ZooKeeperMembers", _events("follower")),
+    "postgres": ClusterKind("PostgreSQL", "psycopg", "on_postgres:PostgresPair", _events("failover", "follower")),
+    "mongodb": ClusterKind("MongoDB", "PyMongo", "on_mongodb:ReplicaSet", _events("failover", "follower")),
+}
+
+
+def scenarios(clusters: Sequence[str] | None = None, events: Sequence[str] | None = None) -> list[tuple[str, str]]:
+    """Return each of the ``clusters`` with each of the ``events`` that applies to it. None means all.
+
+    Raises `Misuse` if one of the ``events`` applies to none of them.
+    """
+    chosen = [
+        (one, event) for one in clusters or CLUSTERS for event in events or EVENTS if event in CLUSTERS[one].events
+    ]
+    for event in events or ():
+        if all(event != found for _, found in chosen):
+            fitting = ", ".join(name for name, kind in CLUSTERS.items() if event in kind.events)
+            raise Misuse(f"the event '{event}' does not apply to {', '.join(clusters or ())}: it applies to {fitting}")
+    return chosen

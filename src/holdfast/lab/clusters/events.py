@@ -1,0 +1,129 @@
+"""What happens to a deployment. Each event returns once the deployment serves again."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ..servers import ServerProcess
+from .deployment import Deployment
+
+
+class Stage(NamedTuple):
+    """What an event acts on."""
+
+    servers: Deployment[Any]
+    near_pid: int
+    """The process of the clients that a cut leaves with the primary."""
+    restore: Callable[[], None] | None
+
+
+class ClusterEvent(NamedTuple):
+    """One kind of event."""
+
+    title: str
+    act: Callable[[Stage], None]
+    is_planned: bool = False
+    cuts: bool = False
+    needs_backup: bool = False
+    has_login: bool = False
+    has_recovery: bool = False
+    """Whether the clients' URL has ``recovery_s``."""
+
+
+def _fail_over(stage: Stage) -> None:
+    stage.servers.hand_over()
+
+
+def _roll(stage: Stage) -> None:
+    stage.servers.roll()
+
+
+def _replace(stage: Stage) -> None:
+    servers = stage.servers
+    member = servers.followers()[0]
+    servers.shut_down(member)
+    servers.replace(member)
+    servers.settle()
+    servers.hand_over()
+
+
+def _reshard(stage: Stage) -> None:
+    stage.servers.reshard()
+
+
+def _let_logins_expire(stage: Stage) -> None:
+    stage.servers.sleep(stage.servers.ground.ttl_s)
+
+
+def _lose_primary(servers: Deployment[Any], how: Callable[[ServerProcess], None]) -> ServerProcess:
+    old: ServerProcess = servers.primary()
+    servers.absent.add(old)
+    how(old)
+    servers.take_over(old)
+    return old
+
+
+def _kill(stage: Stage) -> None:
+    _lose_primary(stage.servers, lambda old: old.kill())
+
+
+def _hang(stage: Stage) -> None:
+    _lose_primary(stage.servers, lambda old: old.pause())
+
+
+def _kill_and_return(stage: Stage) -> None:
+    _lose_primary(stage.servers, lambda old: old.kill()).launch()
+    stage.servers.absent.clear()
+
+
+def _hang_and_wake(stage: Stage) -> None:
+    _lose_primary(stage.servers, lambda old: old.pause()).resume()
+    stage.servers.absent.clear()
+
+
+def _cut(stage: Stage) -> None:
+    servers = stage.servers
+
+    def cut(old: ServerProcess) -> None:
+        near = servers.beside(old)
+        ports = [port for one in near for port in servers.ports(one)]
+        servers.ground.network.cut(ports, lambda: [stage.near_pid, *(pid for one in near for pid in servers.pids(one))])
+
+    _lose_primary(servers, cut)
+    # The far side must outlast the near side's leases, and ZooKeeper's sessions, to be granted their locks.
+    servers.sleep(1.5 * servers.ground.ttl_s + 5)
+    servers.ground.network.heal()
+    servers.absent.clear()
+
+
+def _hang_follower(stage: Stage) -> None:
+    follower = stage.servers.followers()[0]
+    stage.servers.absent.add(follower)
+    follower.pause()
+    stage.servers.go_on_without(follower)
+
+
+def _restart_all(stage: Stage) -> None:
+    for member in stage.servers.members:
+        member.kill()
+    (stage.restore or stage.servers.start_empty)()
+    stage.servers.settle()
+
+
+EVENTS = {
+    "failover": ClusterEvent("planned failover", _fail_over, is_planned=True),
+    "rolling": ClusterEvent("rolling restart", _roll, is_planned=True),
+    "replace": ClusterEvent("member replaced", _replace, is_planned=True),
+    "reshard": ClusterEvent("reshard", _reshard, is_planned=True),
+    "login": ClusterEvent("login expires", _let_logins_expire, is_planned=True, has_login=True),
+    "kill": ClusterEvent("primary killed", _kill),
+    "hang": ClusterEvent("primary hangs", _hang),
+    "cut": ClusterEvent("primary cut off", _cut, cuts=True),
+    "follower": ClusterEvent("follower hangs", _hang_follower),
+    "return": ClusterEvent("killed primary returns", _kill_and_return),
+    "wake": ClusterEvent("hung primary wakes", _hang_and_wake),
+    "empty": ClusterEvent("restart without data", _restart_all),
+    "recovery": ClusterEvent("restart without data, with recovery_s", _restart_all, has_recovery=True),
+    "restore": ClusterEvent("backup restored", _restart_all, needs_backup=True),
+}

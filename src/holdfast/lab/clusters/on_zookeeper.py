@@ -1,0 +1,71 @@
+"""Three ZooKeeper members."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from ..servers import ServerProcess, free_port
+from ..servers.zookeeper import TICK_MS, ZooKeeperServer, kazoo
+from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Deployment, Ground, Write
+
+
+class ZooKeeperMembers(Deployment[ZooKeeperServer]):
+    """Three members. ZooKeeper has no command for a planned failover."""
+
+    def __init__(self, ground: Ground) -> None:
+        super().__init__(ground)
+        self.members = [self.own(ZooKeeperServer(self.new_folder(str(number)))) for number in (1, 2, 3)]
+        self._peer_ports: dict[ServerProcess, tuple[int, int]] = {
+            member: (free_port(), free_port()) for member in self.members
+        }
+        for number, member in enumerate(self.members, 1):
+            (member.folder / "myid").write_text(str(number))
+            lines = ["initLimit=20", f"syncLimit={round(1000 * DETECT_S / TICK_MS)}"]
+            for other_number, other in enumerate(self.members, 1):
+                data, votes = self._peer_ports[other]
+                if other is not member:
+                    # A member that calls for votes names its own address, and is called back there.
+                    data, votes = self.front(data), self.front(votes, renames=True)
+                lines.append(f"server.{other_number}=127.0.0.1:{data}:{votes}")
+            member.settings = "\n".join([*lines, ""])
+
+    def url(self, turn: int) -> str:
+        return f"zookeeper://{self.addresses(self.members, turn)}?ttl_s={self.ground.ttl_s:g}"
+
+    def version(self) -> str:
+        return self._told(self.members[0], r"version: ([\d.]+)")
+
+    def _told(self, member: ZooKeeperServer, pattern: str) -> str:
+        return str(re.findall(pattern, member.command("srvr").decode())[0])
+
+    def ports(self, server: ServerProcess) -> list[int]:
+        return [server.port, *self._peer_ports[server]]
+
+    def leads(self, member: ZooKeeperServer) -> bool:
+        return member.leads()
+
+    def followers(self) -> list[ZooKeeperServer]:
+        # Clients choose their member at random. The one with the most comes first, so that an event hits some.
+        return sorted(super().followers(), key=lambda member: -int(self._told(member, r"Connections: (\d+)")))
+
+    def is_whole(self) -> bool:
+        return all(member.answers() for member in self.members)
+
+    def data(self, member: ZooKeeperServer) -> list[Path]:
+        return [member.folder / "version-2"]
+
+    def direct_write(self, member: ZooKeeperServer) -> Write:
+        # A write would need a session, and so would measure a client. A leader serves only once a majority follows it.
+        def ask() -> None:
+            if not member.leads():
+                raise ConnectionError("this member does not lead")
+
+        return ask
+
+    def client_write(self) -> Write:
+        client = kazoo.KazooClient(self.addresses(self.members, 0))
+        self.ground.stack.callback(client.close)
+        self.ground.stack.callback(client.stop)
+        client.start(60)
+        return lambda: client.set_async("/", b"").get(timeout=CLIENT_TIMEOUT_S)

@@ -1,0 +1,64 @@
+"""What a scenario reads from a history, and how it judges that."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from holdfast.lab.clusters import aims
+from holdfast.lab.clusters.catalog import CLUSTERS, scenarios
+from holdfast.lab.clusters.events import EVENTS
+from holdfast.lab.clusters.findings import ClusterFindings, longest_pause_s
+from holdfast.lab.history import Event, by_time
+
+
+def held(who: str, key: str, since: float, until: float, why: str = "released") -> list[Event]:
+    same = {"who": who, "key": key, "id": f"{who}@{since}"}
+    return [{"at": since, "what": "own", **same}, {"at": until, "what": "lost", "why": why, **same}]
+
+
+def measured(*holdings: list[Event], was_cut: bool = False) -> ClusterFindings:
+    found = ClusterFindings("etcd", "kill", 15.0)
+    found.measure(by_time(event for one in holdings for event in one), 1.0, 20.0, was_cut=was_cut)
+    return found
+
+
+def judged(event: str, **figures: Any) -> list[str]:
+    return aims.failures(ClusterFindings("etcd", event, 15.0, **{"pause_s": 1.0, "away_s": 1.0, **figures}))
+
+
+def test_newcomers_are_told_apart_from_other_second_holders() -> None:
+    found = measured(held("near-0", "x", 0, 9), held("far-newcomer", "x", 2, 3), held("far-2", "x", 4, 5))
+    assert (found.second_holders, found.second_holders_without_newcomers) == (2, 1)
+
+
+@pytest.mark.parametrize(("was_cut", "expected"), [(False, (2, 6)), (True, (1, 3))])
+def test_a_deposed_leader_counts_unless_it_was_cut_off(was_cut: bool, expected: tuple[int, int]) -> None:
+    near, far = held("near-0", "seat-near-0", 0, 5, "told"), held("far-0", "seat-far-0", 0, 5, "told")
+    found = measured(near, far, held("far-1", "seat-far-1", 0, 20), was_cut=was_cut)
+    assert (found.deposed, found.leaders) == expected
+
+
+def test_a_pause_counts_from_the_event_and_has_no_length_unless_it_ends() -> None:
+    assert longest_pause_s([0, 13, 14, 16, 18, 20.5], 10, 20) == 3
+    assert longest_pause_s([0, 13, 14], 10, 20) is None
+    assert judged("kill", pause_s=None) == ["acquisitions did not go on"]
+
+
+def test_a_leader_may_be_deposed_only_by_an_outage_of_over_two_thirds_of_a_lease() -> None:
+    assert judged("kill", deposed=1, away_s=9.9) == ["deposed leaders: 1"]
+    assert judged("kill", deposed=1, away_s=10.1) == []
+
+
+def test_lost_data_excuses_only_newcomers_as_second_holders_and_only_without_recovery_s() -> None:
+    assert judged("empty", second_holders=1, lost_writes=9, deposed=6) == []
+    assert judged("empty", second_holders=1, second_holders_without_newcomers=1) == ["second holders: 1"]
+    assert judged("recovery", second_holders=1) == ["newcomers as second holders: 1"]
+
+
+def test_each_exception_names_scenarios_that_exist() -> None:
+    for excuse in aims.EXCUSES:
+        assert set(excuse.clusters) <= set(CLUSTERS)
+        assert set(excuse.events) <= set(EVENTS)
+        assert scenarios(excuse.clusters, excuse.events)
