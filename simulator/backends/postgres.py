@@ -75,12 +75,14 @@ class Postgres(SingleServer):
         "engines.postgres.cleanup.EVERY_S": (0.05, 1.0),
         "engines.postgres.engine.PAGE": (1, 2),
         "engines.postgres.engine.RENEW_BATCH": (1, 2),
-        "engines.postgres.links.MAX_CONNECTIONS": (2, 3),
         "engines.postgres.listener.CONNECT_S": (1.0,),
         "engines.postgres.listener.PING_S": (1.0, 2.0),
+        "engines.postgres.pool.AHEAD_S": (0.01,),
+        "engines.postgres.pool.UNLOCK_S": (0.1,),
         "engines.postgres.replies.ATTEMPTS": (1, 2),
         "engines.postgres.signals.POLL_S": (0.1,),
-        "engines.postgres.turn_locks.UNLOCK_S": (0.1,),
+        "engines.postgres.target.MAX_CONNECTIONS": (3, 9),
+        "engines.postgres.turn_locks.SHARED_S": (0.0,),
         "engines.postgres.turn_locks.WAIT_S": (0.05, 0.3),
     }
 

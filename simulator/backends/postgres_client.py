@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -64,6 +64,8 @@ class Libpq:
     """Stands for psycopg's ``PGconn``. It carries commands and the real server's results over the simulated network."""
 
     user = db = b"postgres"
+    host, port = b"server", b"5432"
+    transaction_status = pq.TransactionStatus.ACTIVE  # only read after a query has failed, which here is a timeout
     nonblocking = 1
 
     def __init__(self, system: SimulatedSystem, server: Postgres, host: int, is_pooled: bool) -> None:
@@ -120,6 +122,22 @@ class Libpq:
             raise psycopg.OperationalError("the server did not answer")
         self.status = pq.ConnStatus.OK
         self.consume_input()
+
+    def cancel(self, timeout_s: float) -> None:
+        """Send a cancel beside the connection. One that is late hits whichever call is running then."""
+        taken: list[None] = []
+
+        def take(_: None) -> None:
+            if self._session is not None:
+                self._session.cancel()
+            self._back.carry(_KERNELS, confirm, None)
+
+        def confirm(_: None) -> None:
+            taken.append(None)
+            self._threads.changed()
+
+        self._there.carry(_KERNELS, take, None)
+        self._threads.wait(lambda: bool(taken), timeout_s)
 
     # -- what `PostgresConnection` calls
 
@@ -225,6 +243,10 @@ class SimulatedSystem(System):
     def is_readable(self, socket: int) -> bool:
         return self._sockets[socket].is_readable
 
+    @property
+    def connections(self) -> int:
+        return sum(isinstance(one, Libpq) and one.status != pq.ConnStatus.BAD for one in self._sockets)
+
     def _close_sockets(self) -> None:
         for socket in self._sockets:
             socket.finish()
@@ -243,7 +265,10 @@ class SimulatedSystem(System):
             raise
         return connection
 
-    def ready_sockets(self, until: float, *sockets: int, writes: bool = False) -> set[int]:
+    def cancel(self, pg: Any, until: float) -> None:
+        pg.cancel(until - self.monotonic())
+
+    def ready_sockets(self, until: float, *sockets: int, writes: Collection[int] = ()) -> set[int]:
         self.threads.wait(lambda: any(map(self.is_readable, sockets)), until - self.monotonic())
         return set(filter(self.is_readable, sockets))
 

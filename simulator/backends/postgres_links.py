@@ -12,9 +12,6 @@ from ..runtime import Mailbox
 from .event_loop import EventLoop
 from .postgres_client import SimulatedSystem
 
-ABANDONED_S = 2.0
-"""How long the connection of a wait that was given up may stay out of its pool: a wait and a round trip."""
-
 _METHODS = ("call", "call_many", "listen", "watch", "unwatch")
 
 
@@ -37,7 +34,9 @@ class ThreadedClient:
     def __init__(self, engine: PostgresEngine, system: SimulatedSystem, has_waited: bool, verdict: Verdict) -> None:
         self._link: Any = engine.blocking_link(system)
         self._has_waited, self._verdict = has_waited, verdict
-        self._abandoned_at: dict[object, float] = {}
+        self._system = system
+        # A renewal may open one more, and so may a listener that leases are tied to.
+        self._most = engine.target.max_connections + 1 + engine.target.ends_with_connection
         self._threads = system.threads
         self.inbox = self._link.inbox
         for name in _METHODS:
@@ -48,19 +47,11 @@ class ThreadedClient:
         is_first_call = self._threads.scheduler.task.local_values.setdefault(self, request) is request
         if is_first_call and self._has_waited:
             self._link.reading.begin(None)
-        began = self._note_abandoned()
         outcome = self._link.call(request, timeout_s)
-        self._note_abandoned()
         self._verdict.checked += 1
-        if any(at + ABANDONED_S < began for at in self._abandoned_at.values()):
-            self._verdict.add("pool shrinks", f"{self.inbox} keeps a connection for a wait that it gave up long ago")
+        if self._system.connections > self._most:
+            self._verdict.add("too many", f"{self.inbox} has {self._system.connections} connections")
         return outcome
-
-    def _note_abandoned(self) -> float:
-        """Note since when each connection has been busy with a wait that was given up, and return the time."""
-        now = self._threads.clock.now()
-        self._abandoned_at = {one: self._abandoned_at.get(one, now) for one in self._link.reading._busy}
-        return now
 
     async def read_signals(self, mailbox: Mailbox, deadline: float) -> None:
         """Wait for a turn lock until the mailbox has a signal, if the running thread has one to wait for."""
@@ -76,4 +67,3 @@ class ThreadedClient:
             finally:
                 mailbox.wake = None
                 reading.end(mailbox)
-                self._note_abandoned()

@@ -46,6 +46,11 @@ LANGUAGE sql AS $$
   SELECT one, to_timestamp(one) FROM unnest(current_setting('sim.pids')::integer[]) one WHERE one = coalesce($1, one)
 $$;
 
+-- The simulated server keeps its registrations of connections, so none may count as older than the server.
+CREATE FUNCTION sim.pg_postmaster_start_time() RETURNS timestamptz LANGUAGE sql AS $$
+  SELECT to_timestamp(0)
+$$;
+
 -- Return the rows of the turnstiles, for `restore`. Cells are left out: the simulator's failovers spare them.
 CREATE FUNCTION sim.dump() RETURNS text[] LANGUAGE plpgsql AS $$
 BEGIN

@@ -62,6 +62,12 @@ class Session:
         self._requests.append(request)
         scheduler.at(scheduler.now, process, self._work, False)
 
+    def cancel(self) -> None:
+        """End the wait for a lock, if there is one. `await_turn` takes that like its timeout."""
+        scheduler = self._server.environment.scheduler
+        if self in self._server.sessions:
+            scheduler.at(scheduler.now, self._server.process, self._wake, (self._waits, True))
+
     def end(self) -> None:
         """End the session, which releases its locks."""
         del self._server.sessions[self]

@@ -111,6 +111,7 @@ class RealPostgres(PostgresServer):
             text = text.replace(fixed, drawn)
         self.command(b"DROP SCHEMA IF EXISTS holdfast CASCADE; CREATE SCHEMA holdfast;" + text + _ADAPT.encode())
         self._script = script
+        self._once = {text: result for text, result in self._once.items() if not text.startswith(b"SELECT")}
 
     def command(self, text: bytes, *values: bytes) -> Any:
         """Execute SQL that must succeed, and return its last result."""
@@ -180,4 +181,4 @@ def message_of(result: Any) -> bytes:
 
 
 def _tables(script: bytes) -> list[bytes]:
-    return re.findall(rb'CREATE TABLE "holdfast"\.(\w+)', script)
+    return re.findall(rb'TABLE "holdfast"\.(\w+)', script)

@@ -46,7 +46,7 @@ class Place(NamedTuple):
     of_threads: int
 
 
-PLACES = {"sqlite": (0, 0), "redis": (2, 65), "postgres": (2, 10), "zookeeper": (1, 1), "etcd": (1, 66)}
+PLACES = {"sqlite": (0, 0), "redis": (2, 65), "postgres": (2, 3), "zookeeper": (1, 1), "etcd": (1, 66)}
 
 
 @pytest.fixture(params=PLACES)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from holdfast.engines.postgres import cleanup, listener, schema
-from holdfast.engines.postgres import turn_locks as turns
+from holdfast.engines.postgres.pool import PostgresPool
 from holdfast.lab.servers.server import NotInstalled
 from simulator import reach_sql
 from simulator.backends.postgres import Postgres
@@ -49,14 +49,8 @@ def counts_tokens_from_one(patch: pytest.MonkeyPatch) -> None:
     in_sql("p_weight, 1, now, now,", "p_weight, 1, 1, 1,")(patch)
 
 
-def waits_for_lost_replies(patch: pytest.MonkeyPatch) -> None:
-    forget = turns.TurnWaits.forget
-
-    def forget_for_good(self: turns.TurnWaits, turn: turns.TurnWait) -> None:
-        forget(self, turn)
-        self._busy = dict.fromkeys(self._busy, float("inf"))
-
-    patch.setattr(turns.TurnWaits, "forget", forget_for_good)
+def leaves_connections_open(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(PostgresPool, "give_back", lambda self, connection: None)
 
 
 def cleans_up_what_is_in_use(patch: pytest.MonkeyPatch) -> None:
@@ -87,13 +81,12 @@ def plans(protocol: str, faults: tuple[Fault, ...], changes: dict[str, object]) 
 
 LONG = {"ttl_s": 10.0, "least_ttl_s": 10.0, "base_s": 0.001, "constants": ()}
 LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (("engines.postgres.turn_locks.WAIT_S", 2.4),)}
-DEAF = (Fault(0.6, "deaf", 0, 0.3), Fault(1.0, "deaf", 1, 0.3))
 HANG_UP = (Fault(0.5, "hang up", SERVER),)
 FORGET = (Fault(0.5, "forget", SERVER, 0.1),)
 
 BUGS: dict[str, tuple[Bug, str, tuple[Fault, ...], dict[str, object], str]] = {
     "nobody is told to check": (tells_nobody_to_check, "rate", (), {**LONG, "rounds": 3}, "agreement"),
-    "a silent connection stays": (waits_for_lost_replies, "contention", DEAF, {**LONG, "rounds": 6}, "connections"),
+    "connections stay open": (leaves_connections_open, "contention", (), {**LONG, "rounds": 6}, "connections"),
     "whoever wakes holds": (
         in_sql("AND t.frontier = split_part(turn, ' ', 2)::bigint", ""), "contention", (), LONG, "admission",
     ),

@@ -104,7 +104,7 @@ class Checked:
             change = self._change(asked, token)
             is_new = claim.id not in change.claims
             expected = _or_refusal(lambda: change.enter(claim, nowait))
-            if is_new and tied:
+            if is_new and tied and claim.inbox not in self.closed:
                 self._tied.add(token)
             if isinstance(expected, ClaimStatus) and expected.state is State.WAITING:
                 assert found[:3] == expected[:3]

@@ -62,9 +62,6 @@ class ConnectionPool(Generic[C]):
     The simulator passes its own clock as ``now``, and its own kind of queue as ``new_queue``.
     """
 
-    reserved = 0
-    """How many of the connections a subclass may keep from coming back at the end of a call."""
-
     def __init__(
         self,
         size: int,
@@ -78,7 +75,6 @@ class ConnectionPool(Generic[C]):
         self._now = now
         self._new_queue = new_queue
         self._size = size
-        self._at_once = size - self.reserved
         self._connect = connect
         self._server = server
         self._refresh = refresh
@@ -93,20 +89,33 @@ class ConnectionPool(Generic[C]):
         # The set is copied in one step, because other threads change it.
         return (connection for one in list(self._open) if (connection := one()) is not None)
 
-    def lend(self, work: Callable[[C], T], timeout_s: float, waits: bool = True, connect_s: float = math.inf) -> T:
+    def lend(
+        self,
+        work: Callable[[C], T],
+        timeout_s: float,
+        waits: bool = True,
+        connect_s: float = math.inf,
+        ahead_s: float | None = None,
+        prefer: C | None = None,
+    ) -> T:
         """Return ``work(connection)``, with an idle connection or a new one. If all are in use, wait first.
 
-        ``waits=False`` opens an extra one instead of waiting. ``connect_s`` limits the time for opening. Raises
-        `NoFreeConnection` after ``timeout_s``, and `Misuse` if the pool is closed.
+        ``waits=False`` opens an extra one instead of waiting. ``connect_s`` limits the time for opening. With
+        ``ahead_s``, the call waits ahead of all others, and only for so long. It gets ``prefer`` if that is idle.
+        Raises `NoFreeConnection` if the wait is in vain, and `Misuse` if the pool is closed.
         """
         # This is no context manager, because an interruption can skip the whole of an `__exit__` written in Python.
         call, calls = object(), self._calls
         try:
-            calls.append(call)  # within the `try`, because an interruption can come as soon as this returns
-            if waits and len(calls) > self._at_once:
-                timeout_s = self._wait(call, timeout_s)
+            if ahead_s is None:
+                calls.append(call)  # within the `try`, because an interruption can come as soon as this returns
+            else:
+                calls.insert(self._size, call)
+            if waits and len(calls) > self._size:
+                timeout_s -= self._wait(call, timeout_s if ahead_s is None else ahead_s)
             try:
-                connection = self._idle.pop()  # one step, so that no two threads get the same connection
+                # Each is one step, so that no two threads get the same connection.
+                connection = prefer if prefer is not None and self._remove_idle(prefer) else self._idle.pop()
             except IndexError:
                 connection = None
             if connection is None or self._now() - connection.idle_since >= IDLE_S:
@@ -156,12 +165,12 @@ class ConnectionPool(Generic[C]):
         self.discard_idle()
 
     def _wait(self, call: object, timeout_s: float) -> float:
-        """Wait until ``call`` may borrow, and return the time that is left."""
+        """Wait until ``call`` may borrow, and return how long that took."""
         until = self._now() + timeout_s
         wake = self._new_queue()
         try:
             self._waiting[call] = wake  # before the look at the queue, or a call that ends in between would wake nobody
-            while call not in self._calls[: self._at_once]:
+            while call not in self._calls[: self._size]:
                 if (left_s := until - self._now()) <= 0:
                     raise NoFreeConnection(
                         f"all {self._size} connections of this process to {self._server} were in use for "
@@ -171,11 +180,11 @@ class ConnectionPool(Generic[C]):
                     wake.get(min(left_s, LOOK_AGAIN_S))
         finally:
             del self._waiting[call]
-        return until - self._now()
+        return self._now() - (until - timeout_s)
 
     def _wake(self) -> None:
         # Not only the last of them, because several calls may have ended at the same time.
-        for call in self._waiting.keys() & self._calls[: self._at_once]:
+        for call in self._waiting.keys() & self._calls[: self._size]:
             if (wake := self._waiting.get(call)) is not None:  # it may have stopped waiting meanwhile
                 wake.put(None)
 

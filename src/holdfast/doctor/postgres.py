@@ -21,7 +21,7 @@ FORGOTTEN_S = 600.0
 """A transaction that has been idle for longer was probably forgotten."""
 
 FULL = 0.8
-MAX_CONNECTIONS = 9
+MAX_CONNECTIONS = 2
 """How many connections one process with holdfast uses at most: 8 for calls and one for notifications."""
 
 
@@ -223,7 +223,7 @@ def connections(node: NodeFacts) -> Finding:
             "connections",
             f"{used} of the server's {available} connections are in use",
             "a process that gets no connection can neither acquire a lock nor renew a lease. Each process with "
-            f"holdfast uses up to {MAX_CONNECTIONS} connections",
+            f"holdfast uses {MAX_CONNECTIONS} connections by default",
             "raise max_connections, or use a connection pooler",
         )
     return fine("connections", f"{used} of the server's {available} connections are in use")

@@ -87,7 +87,9 @@ def test_turnstiles_behave_as_the_reference(database: Database, seed: int, mix: 
         if draw.chance(0.15, uncontended=0.3):
             database.advance(TOMBSTONE_S if draw.chance(0.1) else TICK_S * pick([1, 1, 1, 2, 3, 5]))
         if draw.chance(0.03, tied=0.1):
-            close_or_reconnect(database, names, pick(INBOXES[:2]), pick(["", "", "pid = 0", "started = 'epoch'"]))
+            close_or_reconnect(
+                database, names, pick(INBOXES[:2]), pick(["", "", "pid = 0", "started = started - interval '1 ms'"])
+            )
         name = pick(names)
         if draw.chance(0.08):
             database.race(draw.step(name), draw.step(name, turns=False), main_first=draw.chance(0.5))

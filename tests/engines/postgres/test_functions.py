@@ -69,7 +69,9 @@ def test_only_the_holder_passes_a_lock_on_and_only_its_own(sql: Functions, leave
 @PAYLOADS
 @pytest.mark.parametrize("end", ["", "expiry", "closed connection"])
 def test_a_release_says_whether_the_claim_was_still_there(sql: Functions, payload: bytes, end: str) -> None:
+    sql.call("tie", "inbox")
     sql.enter(b"a", 1 if end == "expiry" else HOUR_US, payload=payload, tied=end == "closed connection")
+    sql.connection.execute("UPDATE holdfast.client SET pid = 0")
     assert sql.leave(b"a") is (not end)
 
 

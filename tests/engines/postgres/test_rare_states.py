@@ -371,8 +371,17 @@ def test_a_tied_claim_ends_with_the_connection_that_its_client_registered_last(d
         database.side.sql("SELECT @.tie('one')")
     eventually(lambda: not database.main.sql(f"SELECT FROM pg_stat_activity WHERE pid = {first.pid}"))
     database.main.sql("SELECT @.tie('two')")
-    assert database.main.sql("SELECT inbox FROM @.client ORDER BY inbox") == [["one"], ["two"]]
     lock.peek()
+
+
+def test_the_registration_of_a_closed_connection_stays_for_as_long_as_its_claims_may(database: Database) -> None:
+    lock = Checked(database, "lock", "x")
+    database.main.sql("SELECT @.tie('one'), @.tie('idle'), @.tie('back')")
+    database.run(lock.enter(Claim("a", 1, 1000.0, "one"), tied=True))
+    database.main.sql("UPDATE @.client SET pid = 0; SELECT @.tie('two'), @.tie('back')")
+    for seconds, left in ((1000, ["back", "one", "two"]), (1, ["back", "two"])):
+        database.advance(seconds)
+        assert database.main.sql("SELECT @.tie('two'); SELECT inbox FROM @.client ORDER BY 1") == [[n] for n in left]
 
 
 def test_a_role_that_cannot_see_when_a_connection_began_does_not_end_its_claims(database: Database) -> None:

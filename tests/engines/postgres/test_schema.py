@@ -83,7 +83,7 @@ def test_a_schema_that_is_taken_away_is_made_again(database: str, run: Callable[
     client = holdfast.connect(database)
     token = client.lock("x").acquire().token
     run("DROP SCHEMA holdfast CASCADE")
-    with client.lock("y") as lease:
+    with client.lock("y", ttl_s=1.0) as lease:
         assert lease.token > token
     client.close()
 
@@ -157,7 +157,7 @@ def test_only_the_owner_replaces_outdated_functions_and_the_others_keep_their_tu
 
     take(database)
     run(grants("holdfast", "stranger").partition("may run: ")[2])
-    run("DROP FUNCTION holdfast.revision_4")
+    run("DROP FUNCTION holdfast.revision_5")
     assert connect(stranger) == (True, False)
     assert connect(database) == (True, True)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +15,6 @@ import holdfast
 from holdfast._runtime.threads import ThreadMailbox
 from holdfast.engines.postgres import turn_locks as turns
 from holdfast.engines.postgres.connecting import ready_sockets
-from holdfast.engines.postgres.schema import LEAVE
 from holdfast.engines.postgres.system import REAL, System
 from holdfast.errors import HoldfastError
 from holdfast.lab.servers import eventually
@@ -149,7 +148,7 @@ def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: 
     waits, mailbox, signal = turns.TurnWaits(Mock(), system), ThreadMailbox(), Signal(NUDGE, "claim")
     turn = waits._turns[""] = turns.TurnWait(REAL.thread_id())
     silent, other_end = socket.socketpair()
-    turn.connection = Mock(fileno=silent.fileno(), late_result=lambda: None)
+    turn.connection = Mock(fileno=silent.fileno(), closed=False)
     woken: list[bool] = []
 
     def interrupted_wait(until: float, *sockets: int) -> Any:
@@ -164,17 +163,16 @@ def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: 
     assert woken == [True]
 
 
-def test_a_connection_belongs_to_its_waiting_thread_even_if_another_thread_ends_the_claim() -> None:
-    pool, reader = MagicMock(closed=False), object()
-    with closing(turns.TurnWaits(pool, REAL)) as waits:
-        turn = waits._turns[""] = turns.TurnWait(REAL.thread_id())
-        turn.claim, turn.connection = b"claim", Mock()
-        assert waits.begin(reader)
-        waits.take_holder((LEAVE, (b"lock:x", b"claim")))
-        assert not waits.is_busy, "other threads read from busy connections"
-        pool.closed = True
-        waits.end(reader)
-        pool.discard.assert_called_once_with(turn.connection)
+def test_another_thread_gets_the_only_connection_from_a_waiter_which_keeps_its_place(queue: Queue) -> None:
+    leases = queue.join()
+    blocked = "SELECT pid FROM pg_stat_activity WHERE application_name = 'fourth' AND wait_event = 'advisory'"
+    eventually(lambda: queue.server.sql(blocked), PATIENCE_S)
+    ((pid,),) = queue.server.sql(blocked)
+    queue.clients[-1].client.ping()
+    eventually(lambda: queue.turn_locks() == [False, False, True, False], PATIENCE_S)
+    sessions = "SELECT pid FROM pg_stat_activity WHERE application_name = 'fourth' AND query !~ 'LISTEN|SELECT 1'"
+    assert queue.server.sql(sessions) == [(pid,)]
+    pass_through(leases)
 
 
 def test_clients_of_an_older_release_stand_in_the_same_queue(queue: Queue) -> None:

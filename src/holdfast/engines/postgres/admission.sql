@@ -6,7 +6,7 @@
 -- schema created by that release lacks the column claim.capacity and the file turns.sql, and its functions refuse a
 -- different capacity. The first newer client that owns an outdated schema upgrades it. It adds the column and installs
 -- this file and turns.sql (see `extension` in schema.py). After a change of either, raise the number
--- of the function `revision_4`.
+-- of the function `revision_5`.
 
 -- Return the status of the claim with the token `p_token`, as four numbers separated by spaces:
 --   1. the state: 1 for admitted, 2 for waiting
@@ -171,6 +171,11 @@ DECLARE
   plain boolean := p_channel = '' AND p_weight <= p_capacity AND octet_length(p_payload) <= 1000;
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM @schema@.refuse_isolation(); END IF;
+  IF p_tied THEN
+    -- The client may not know yet that its connection has closed. That must not end a claim which it makes afterwards.
+    p_tied := NOT @schema@.has_closed(p_inbox);
+    UPDATE @schema@.client SET ttl = p_ttl WHERE inbox = p_inbox AND ttl < p_ttl;
+  END IF;
   -- This is the fast path for a free lock, or for a queue that already has waiters.
   IF plain THEN
     UPDATE @schema@.turnstile t SET

@@ -54,7 +54,7 @@ class AsyncPostgresLink:
     async def call(self, request: Request[T], timeout_s: float) -> T:
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
-        if self._target.ends_with_connection and request.op == "enter" and not self._signals.is_connected:
+        if self._signals.must_tie(request):
             await self._connect_signals(self._signals.tie, timeout_s)
         for attempt in range(ATTEMPTS):
             shared = self._connection
@@ -76,13 +76,17 @@ class AsyncPostgresLink:
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
         try:
-            shared = await self._connected(timeout_s)
+            if any(map(self._signals.must_tie, requests)):
+                await self._connect_signals(self._signals.tie, timeout_s)
+            shared = await self._connected(until - loop.time())
         except HoldfastError as error:
             return [error] * len(requests)
         outcomes = await run_async(
             self._replies.call_many(requests, shared.connection),
             lambda calls: shared.exchange(calls, max(0.001, until - loop.time()), self._replies.begins),
         )
+        for request, outcome in zip(requests, outcomes, strict=True):
+            self._signals.note(request, outcome)
         self._clean_up(shared)
         return outcomes
 
@@ -105,6 +109,8 @@ class AsyncPostgresLink:
 
     async def _connect(self, timeout_s: float) -> SharedPostgresConnection:
         until = self._system.monotonic() + timeout_s
+        if self._connection is not None:
+            await self._connection.close()
         made = None
         if self._target.is_asynchronous:
             assert self._target.make is not None
@@ -112,6 +118,7 @@ class AsyncPostgresLink:
         # If this task is cancelled, the thread goes on, and ends by its own timeout.
         connection = await asyncio.to_thread(connect_for_calls, self._target, self._system, until, made)
         self._connection = SharedPostgresConnection(connection)
+        self._signals.follow_calls()
         return self._connection
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
@@ -174,7 +181,7 @@ class AsyncPostgresLink:
             self._cleaning.cancel()
         await asyncio.to_thread(self._signals.close)
         if self._connection is not None:
-            self._connection.close()
+            await self._connection.close()
 
     def abandon(self) -> None:
         if self._connection is not None and not self._connection.closed:

@@ -65,12 +65,6 @@ WITH few AS MATERIALIZED (
   FOR UPDATE OF x SKIP LOCKED
 ), tombstones AS (
   DELETE FROM @schema@.tombstone x USING expired e WHERE x.turnstile = e.turnstile AND x.id = e.id
-), dead AS MATERIALIZED (
-  SELECT k.inbox FROM @schema@.client k
-  WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) b WHERE b.pid = k.pid)
-  FOR UPDATE OF k SKIP LOCKED
-), clients AS (
-  DELETE FROM @schema@.client k USING dead WHERE k.inbox = dead.inbox
 )
 SELECT (SELECT count(*) FROM few), (SELECT max(id) FROM few), (SELECT count(*) FROM gone),
   set_config('synchronous_commit', 'off', true)

@@ -1,52 +1,96 @@
-"""Connecting to PostgreSQL with libpq, and waiting on sockets."""
+"""Connecting to PostgreSQL with libpq, cancelling a call, and waiting on sockets."""
 
 from __future__ import annotations
 
+import contextlib
 import select
+from collections import deque
+from collections.abc import Collection
 from typing import Any
 
 import psycopg
 from psycopg import pq
 
 from ..._util.clock import monotonic
-from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable
 from . import errors
 from .target import Postgres
 
+NEXT_HOST_S = 0.25
+"""How long a host may stay silent before the next one is tried beside it."""
+
+CAN_CANCEL = pq.version() >= 170000 and psycopg.capabilities.has_cancel_safe()
+"""An older libpq can only cancel without a timeout, and so would hang with its server."""
+
+_CANNOT_SERVE = ("FATAL:", "session is read-only")
+"""What libpq says about a server that is starting, stopping, full or a standby."""
+
 
 @hide_variables
 def connect(target: Postgres, timeout_s: float) -> Any:
-    """Return a ``PGconn`` to the first host that accepts a connection."""
-    started = monotonic()
-    hosts = target.attempts()
+    """Return a ``PGconn`` to the first host that accepts a connection.
+
+    While one host hangs, those that have refused are asked again, since one of them may be promoted meanwhile.
+    """
+    started = next_at = monotonic()
+    until = started + max(0.05, timeout_s)
+    hosts = deque(target.attempts())
+    untried = len(hosts)
+    pending: dict[Any, bytes] = {}
+    steps: dict[Any, int] = {}
     failure: HoldfastError | None = None
-    for number, conninfo in enumerate(hosts):
-        left_s = started + timeout_s - monotonic()
-        until = monotonic() + max(0.05, left_s / (len(hosts) - number))
-        pg: Any = pq.PGconn.connect_start(conninfo)
-        try:
-            while True:
-                if pg.status == pq.ConnStatus.BAD:
-                    raise psycopg.OperationalError(pg.get_error_message())
-                step = pg.connect_poll()
-                if step == pq.PollingStatus.OK:
+    try:
+        while (pending or untried > 0) and (now := monotonic()) < until:
+            if hosts and now >= next_at:
+                ready = [pq.PGconn.connect_start(hosts[0])]
+                pending[ready[0]], untried = hosts.popleft(), untried - 1
+                next_at = now + min(NEXT_HOST_S, (until - now) / (len(hosts) + 1) if untried > 0 else NEXT_HOST_S)
+            else:
+                writes = [pg.socket for pg in pending if steps[pg] == pq.PollingStatus.WRITING]
+                wake_at = min(until, next_at) if hosts else until
+                sockets = ready_sockets(wake_at, *(pg.socket for pg in pending), writes=writes)
+                ready = [pg for pg in pending if pg.socket in sockets]
+            for pg in ready:
+                steps[pg] = pq.PollingStatus.FAILED if pg.status == pq.ConnStatus.BAD else pg.connect_poll()
+                if steps[pg] == pq.PollingStatus.OK:
+                    del pending[pg]
                     return pg
-                if step == pq.PollingStatus.FAILED:
-                    raise psycopg.OperationalError(pg.get_error_message())
-                if not ready_sockets(until, pg.socket, writes=step == pq.PollingStatus.WRITING):
-                    raise TimeoutError
-        except (psycopg.Error, TimeoutError) as error:
+                if steps[pg] == pq.PollingStatus.FAILED:
+                    # Another host that is down must not hide a wrong password.
+                    if failure is None or isinstance(failure, Unavailable):
+                        failure = _refusal(target, pg.get_error_message(), now - started)
+                    pg.finish()
+                    hosts.append(pending.pop(pg))
+                    next_at = now if untried > 0 else next_at
+        if failure is None or (pending and isinstance(failure, Unavailable)):
+            failure = errors.not_connected("the server did not answer", target.where, monotonic() - started)
+        raise failure
+    finally:
+        for pg in pending:
             pg.finish()
-            raise_interruption(error)
-            text = "the server did not answer" if isinstance(error, TimeoutError) else str(error)
-            failure = errors.not_connected(text, target.where, monotonic() - started)
-        except BaseException:
-            pg.finish()
-            raise
-    assert failure is not None
-    raise failure
+
+
+def _refusal(target: Postgres, text: str, tried_s: float) -> HoldfastError:
+    error = errors.not_connected(text, target.where, tried_s)
+    if isinstance(error, Unavailable) and any(words in text for words in _CANNOT_SERVE):
+        target.history.continuity.is_reached = True
+    return error
+
+
+def cancel(pg: Any, until: float) -> None:
+    """Ask the server to cancel what it is running for ``pg``, and wait until it has taken that request."""
+    if not CAN_CANCEL:
+        return
+    with contextlib.suppress(psycopg.Error), contextlib.ExitStack() as stack:
+        request = pg.cancel_conn()
+        stack.callback(request.finish)
+        request.start()
+        step = pq.PollingStatus.WRITING
+        while step in (pq.PollingStatus.READING, pq.PollingStatus.WRITING) and ready_sockets(
+            until, request.socket, writes=[request.socket] if step == pq.PollingStatus.WRITING else []
+        ):
+            step = request.poll()
 
 
 def libpq_connection(made: Any) -> Any:
@@ -68,13 +112,13 @@ def libpq_connection(made: Any) -> Any:
     return pg
 
 
-def ready_sockets(until: float, *sockets: int, writes: bool = False) -> set[int]:
-    """Return the sockets that are ready as soon as any is, or none at the monotonic time ``until``."""
+def ready_sockets(until: float, *sockets: int, writes: Collection[int] = ()) -> set[int]:
+    """Wait until one of ``sockets`` is readable, one of ``writes`` among them is writable, or ``until`` has come."""
     left_s = max(0.0, until - monotonic())
     if not hasattr(select, "poll"):
-        reads, writable, _ = select.select(sockets, sockets if writes else [], [], left_s)
+        reads, writable, _ = select.select(sockets, writes, [], left_s)
         return {*reads, *writable}
     poll = select.poll()
     for socket in sockets:
-        poll.register(socket, select.POLLIN | (select.POLLOUT if writes else 0))
+        poll.register(socket, select.POLLIN | (select.POLLOUT if socket in writes else 0))
     return {socket for socket, _ in poll.poll(left_s * 1000)}

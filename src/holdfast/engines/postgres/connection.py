@@ -5,9 +5,11 @@ Calls go directly to libpq, because psycopg's layer on top would add noticeably 
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import psycopg
@@ -17,9 +19,20 @@ from ..._util import descriptors
 from ..._util.interruptions import raise_interruption
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
-from . import errors
-from .connecting import libpq_connection
-from .schema import LOCK_KEY, OLDEST_SERVER, PREPARED, TURNS, Statement, extension, has_turns, is_current, script
+from . import errors, history
+from .connecting import CAN_CANCEL, libpq_connection
+from .schema import (
+    LOCK_KEY,
+    OLDEST_SERVER,
+    PREPARED,
+    TURNS,
+    UNLOCK,
+    Statement,
+    extension,
+    has_turns,
+    is_current,
+    script,
+)
 from .system import System
 from .target import Postgres
 
@@ -33,7 +46,11 @@ CATALOG_FIRST = b"SET LOCAL search_path TO pg_catalog"
 
 Call = tuple[Statement, Sequence[bytes | None]]
 
-_LATE = object()
+CANCEL_S = 0.25
+"""How long the server gets to cancel a call, unless connecting to it took longer."""
+
+GRACE_S = 0.005
+"""How long a reply may still come before its call is cancelled. A cancel costs the server as much as a connection."""
 
 
 class TurnLock(NamedTuple):
@@ -61,33 +78,36 @@ class PostgresConnection:
         self.idle_since = 0.0
         self.pooled = False
         self._always_begins = False
-        self.has_turns = True
+        self.has_turns = CAN_CANCEL
         """Whether the functions of turns.sql can be used."""
         self.turn: TurnLock | None = None
         self.must_release_turn = False
         """Whether to release `turn` when the connection goes back to the pool."""
-        self.awaits_turn = False
-        """Whether a `TurnWait` keeps this connection until `late_result` has come."""
-        self._late: list[Any] = []
+        self.life = b""
+        """The server's life, as in `History`."""
+        self._unreplicated: list[bool] = []
         self.waiters: deque[Any] = deque()
         """The ``waiter`` given to `send` for each unanswered call, oldest first."""
         self._statements: dict[str, bytes] = {}
         self._results: list[Any] = []
         # psycopg warns if an open connection is garbage-collected.
         self._made = made
-        until = system.monotonic() + timeout_s
+        started = system.monotonic()
         if not psycopg.capabilities.has_pipeline():
             raise Unsupported("holdfast needs libpq 14 or newer: pip install 'psycopg[binary]'")
         self.pg: Any = libpq_connection(made) if made is not None else system.connect(target, timeout_s)
         try:
+            self._cancel_s = max(CANCEL_S, min(system.monotonic() - started, 8 * CANCEL_S))
+            self._place = self.pg.host.decode(), self.pg.port.decode()
             self.pg.nonblocking = 1
+            self.pg.notice_handler = partial(_note_unreplicated, self._unreplicated)
             self._role, self._database = self.pg.user.decode(), self.pg.db.decode()
             if self.pg.server_version // 10000 < OLDEST_SERVER:
                 raise Unsupported(
                     f"holdfast needs PostgreSQL {OLDEST_SERVER} or newer; {self.where} is {self.pg.server_version}"
                 )
-            self._check_server(until)
             self.fileno: int = self.pg.socket
+            self._check_server(started + timeout_s)
         except BaseException:
             self.close()
             raise
@@ -104,6 +124,9 @@ class PostgresConnection:
     def _check_server(self, until: float) -> None:
         """Refuse a server that cannot keep locks, such as a standby. Create or upgrade the schema as needed."""
         schema = self.target.schema
+        self.target.history.continuity.is_reached = True
+        # If this server hangs or is refused below, the next attempt begins with another.
+        avoided, self.target.avoided = self.target.avoided, self._place
         facts = (
             "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(),"
             " pg_catalog.current_setting('transaction_read_only'),"
@@ -111,8 +134,7 @@ class PostgresConnection:
             " pg_catalog.strpos(pg_catalog.current_setting('search_path'), 'pg_catalog') > 1,"
             f" {is_current(schema)}"
         )
-        (found,) = self.query(facts, until)
-        pid, recovers, read_only, exists, catalog_is_late, current = (found.get_value(0, n) for n in range(6))
+        pid, recovers, read_only, exists, catalog_is_late, current = self._row(facts, until)
         self.pooled = int(pid) != self.pg.backend_pid
         self._always_begins = self.pooled and catalog_is_late == b"t"
         if recovers == b"t":
@@ -129,19 +151,37 @@ class PostgresConnection:
                 raise
         if exists != b"t":
             self._create_schema(until)
-        (version,) = self.query(f'SELECT max(version) FROM "{schema}".meta', until)
-        if (layout := (version.get_value(0, 0) or b"unknown").decode()) != str(LAYOUT):
+        state = self._row(history.STATE.replace("@schema@", f'"{schema}"'), until)
+        if (layout := state[0].decode() or "unknown") != str(LAYOUT):
             raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
+        has_others = len(self.target.attempts()) > 1 if self.target.make is None else False
+        self.life = self.target.history.meet(self._place, state, self._lineage(until), has_others)
         if exists == b"t" and current != b"t":
             self.query(extension(schema), until)
-            (found,) = self.query(f"SELECT {has_turns(schema)}", until)
-            self.has_turns = found.get_value(0, 0) == b"t"
+            self.has_turns &= self._row(f"SELECT {has_turns(schema)}", until) == [b"t"]
+        self.target.avoided = avoided
+
+    def _lineage(self, until: float) -> list[bytes]:
+        try:
+            return self._row(history.LINEAGE, until)
+        except HoldfastError:
+            # Some managed services refuse these functions. The connection is idle only after such a refusal.
+            if self.closed or self.pg.transaction_status != pq.TransactionStatus.IDLE:
+                raise
+            return [b"", b""]
+
+    def _row(self, text: str, until: float) -> list[bytes]:
+        (found,) = self.query(text, until)
+        return [found.get_value(0, column) or b"" for column in range(found.nfields)]
 
     def prepare(self, until: float) -> None:
         """Prepare the frequent statements, unless behind a pooler, and enter pipeline mode."""
         self.has_turns &= not self.pooled
         if not self.pooled:
-            settings = "SET search_path TO pg_catalog; SET default_transaction_isolation TO 'read committed'"
+            settings = (
+                "SET search_path TO pg_catalog; SET default_transaction_isolation TO 'read committed';"
+                " SET client_min_messages TO warning"  # for `_note_unreplicated`
+            )
             prepared = PREPARED + TURNS if self.has_turns else PREPARED
             texts = [f"PREPARE holdfast_{one.name} AS {one.text(self.target.schema).decode()}" for one in prepared]
             self.query("; ".join([settings, *texts]), until)
@@ -187,12 +227,13 @@ class PostgresConnection:
                 results.append(result)
         except TimeoutError as error:
             raise_interruption(error)
+            self._system.cancel(pg, self._system.monotonic() + self._cancel_s)
             raise Unavailable(f"PostgreSQL at {self.where} did not answer in time") from None
         except psycopg.Error as error:
             raise errors.not_connected(str(error), self.where, 0.0) from None
 
     def _wait_until_ready(self, socket: int, until: float, writes: bool = False) -> None:
-        if not self._system.ready_sockets(until, socket, writes=writes):
+        if not self._system.ready_sockets(until, socket, writes=[socket] if writes else ()):
             raise TimeoutError
 
     def send(self, call: Call, waiter: Any, begins: bool) -> None:
@@ -251,6 +292,10 @@ class PostgresConnection:
 
     def _result_of_call(self) -> Any:
         results, self._results = self._results, []
+        if self._unreplicated:
+            # libpq hands on a notice at once, so it may be about any call that has not been answered yet.
+            self.closed = True
+            return self.unknown_outcome("its wait for the synchronous standby was cancelled")
         for result in results:
             if result.status == ERROR:
                 if len(results) > 1:
@@ -278,27 +323,35 @@ class PostgresConnection:
             raise self.unknown_outcome(error) from None
 
     def exchange(
-        self, calls: Sequence[Call], timeout_s: float, begins: bool = False, last: Call | None = None
+        self,
+        calls: Sequence[Call],
+        timeout_s: float,
+        begins: bool = False,
+        last: tuple[Call, Callable[[Any], None]] | None = None,
     ) -> list[Any]:
         """Pipeline ``calls``, and return their results, with an `OutcomeUnknown` for each that is missing.
 
-        For ``begins``, see `send`. ``last`` is sent at the end without waiting, and `late_result` returns its result.
+        For ``begins``, see `send`. ``last`` is a call that may block, and a function for its result. It is sent at the
+        end without waiting. `collect` reads its result, or else the next exchange, which cancels it if need be.
+        With ``last``, it is the caller that makes the connection reusable.
         """
         self.is_reusable = False  # if this is interrupted, its results would be taken for those of the next calls
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)
         until = self._system.monotonic() + timeout_s
         try:
+            if self.waiters:
+                self._cancel_calls()
             for number, call in enumerate(calls):
                 self.send(call, number, begins)
             if last is not None:
-                self.send(last, _LATE, begins)
+                self.send(*last, begins)
             flushed = self.flush()
             while missing:
                 self._wait_until_ready(self.fileno, until, writes=not flushed)
                 for waiter, result in self.receive():
-                    if waiter is _LATE:
-                        self._late.append(result)
+                    if callable(waiter):
+                        waiter(result)
                     elif waiter is not None:
                         replies[waiter] = result
                         missing -= 1
@@ -315,36 +368,72 @@ class PostgresConnection:
         self.is_reusable = last is None
         return replies
 
-    def late_result(self) -> Any:
-        if not self._late:
-            try:
-                self._late += [result for _, result in self.receive()]
-            except OutcomeUnknown as error:
-                return error
-        if self._late:
-            self.is_reusable = True
-            return self._late.pop()
-        return self.unknown_outcome("the server closed the connection") if self.closed else None
+    def release_turn(self) -> Call:
+        """Forget the turn lock, and return the call that the caller must send to release it."""
+        lock = self.turn
+        assert lock is not None
+        self.is_reusable = False  # if the call is never sent, only closing the connection releases the lock
+        self.turn, self.must_release_turn = None, False
+        return UNLOCK, (lock.queue, lock.token)
 
-    def finish(self, timeout_s: float) -> None:
-        until = self._system.monotonic() + timeout_s
-        while self.late_result() is None:
-            if not self._system.ready_sockets(until, self.fileno):
-                self.close()
+    def collect(self) -> int:
+        """Read the results that no exchange waits for, without blocking. Return how many have come."""
+        was_reusable, self.is_reusable, done = self.is_reusable, False, list[tuple[Any, Any]]()
+        with contextlib.suppress(OutcomeUnknown):
+            done = self.receive()
+            for waiter, result in done:
+                if callable(waiter):
+                    waiter(result)
+            self.is_reusable = was_reusable
+        return len(done)
+
+    def _cancel_calls(self) -> None:
+        """Cancel the unanswered calls, for as long as the server responds to that.
+
+        Closing the connection is not enough. A session that waits for a lock or for a standby does not notice that, and
+        keeps one of the server's connections. A cancel ends only the call that is running, and none that has not begun.
+        """
+        system, pause_s = self._system, GRACE_S
+        until = system.monotonic() + self._cancel_s
+        while self.has_calls and self.pg.status == pq.ConnStatus.OK and (now := system.monotonic()) < until:
+            if not system.ready_sockets(min(until, now + pause_s), self.fileno):
+                system.cancel(self.pg, until)
+                pause_s *= 2
+            elif self.collect():
+                until, pause_s = system.monotonic() + self._cancel_s, GRACE_S
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether a call is unanswered. A rollback does not count."""
+        return any(waiter is not None for waiter in self.waiters)
 
     def is_fresh(self) -> bool:
         """Return whether an idle connection is usable. If there is data to read, the server has closed it."""
-        return not self._system.ready_sockets(0.0, self.fileno)
+        if self.waiters:
+            self.collect()
+        return not self.closed and not self._system.ready_sockets(0.0, self.fileno)
 
     def close(self) -> None:
         self.closed = True
         descriptors.check()
         if getattr(self, "pg", None) is not None and not self._is_leaked:
-            self.pg.finish()
+            try:
+                if self.has_calls:
+                    self.target.avoided = self._place
+                    self._cancel_calls()
+            finally:
+                self.pg.finish()
 
     def _let_go(self) -> None:
         self.closed = self._is_leaked = True
         descriptors.leak((self.pg, self._made))
+
+
+def _note_unreplicated(noted: list[bool], notice: Any) -> None:
+    """Note the warning that a commit no longer waits for the standby. The server then reports it as a success."""
+    # The text may be translated, and the SQLSTATE is that of any warning.
+    if notice.error_field(pq.DiagnosticField.SOURCE_FUNCTION) == b"SyncRepWaitForLSN":
+        noted.append(True)
 
 
 _abandoned: list[PostgresConnection] = []
@@ -357,4 +446,5 @@ def abandon(connection: PostgresConnection) -> None:
     os.dup2(null, connection.fileno, inheritable=False)
     os.close(null)
     connection.closed = True
+    connection.waiters.clear()  # the calls are the parent's, and must not be cancelled
     _abandoned.append(connection)

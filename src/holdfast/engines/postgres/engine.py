@@ -78,6 +78,7 @@ class PostgresEngine:
     def __init__(self, target: Any, namespace: str = "") -> None:
         self.target = target if isinstance(target, Postgres) else Postgres(target)
         self.identity = f"{self.target.identity}#{namespace}"
+        self.continuity = self.target.history.continuity
         self._space = f"{quote(namespace, safe='')}:"
         self._tied = _bool(self.target.ends_with_connection)
 

@@ -156,7 +156,6 @@ def _time_lock_calls(
     """Estimate the time to acquire and release a free lock by two reads, which write nothing."""
     call = engine.read("holdfast doctor", ()).body
     connection.pg.enter_pipeline_mode()
-    connection.fileno = connection.pg.socket
 
     def pair() -> None:
         for _ in range(2):

@@ -13,20 +13,15 @@ from ...errors import HoldfastError, Misuse
 from ...model import Turnstile
 from .cleanup import TIMEOUT_S, RowCleanup
 from .connection import Call, PostgresConnection, abandon
+from .pool import PostgresPool
 from .replies import ATTEMPTS, PostgresReplies
 from .schema import NOTIFY
 from .signals import SignalSource
 from .system import System
 from .target import Postgres
-from .turn_locks import PostgresPool, TurnWait, TurnWaits
+from .turn_locks import TurnWait, TurnWaits, passing_on
 
 T = TypeVar("T")
-
-MAX_CONNECTIONS = 8
-"""The size of a link's pool. Calls are short, and by default PostgreSQL accepts only 100 connections.
-
-Renewals may exceed the limit, because they must not wait.
-"""
 
 
 class PostgresLink:
@@ -44,67 +39,57 @@ class PostgresLink:
         system, server = self._system, f"PostgreSQL at {self._target.where}"
         self.inbox = system.new_inbox()
         self._replies = PostgresReplies()
-        self._pool = PostgresPool(MAX_CONNECTIONS, self._connect, server, now=system.monotonic, new_queue=system.queue)
+        self._pool = PostgresPool(self._target.max_connections - 1, self._connect, server, system)
         self._turns = self.reading = TurnWaits(self._pool, system)
         self._signals = SignalSource(self._target, system, self.inbox, self._probe)
         self._cleanup = RowCleanup(system)
 
     def _connect(self, timeout_s: float) -> PostgresConnection:
-        return connect_for_calls(self._target, self._system, self._system.monotonic() + timeout_s)
+        connection = connect_for_calls(self._target, self._system, self._system.monotonic() + timeout_s)
+        self._signals.follow_calls()
+        return connection
 
     def call(self, request: Request[T], timeout_s: float) -> T:
         until = self._system.monotonic() + timeout_s
-        if self._target.ends_with_connection and request.op == "enter" and not self._signals.is_connected:
+        if self._signals.must_tie(request):
             self._signals.tie(timeout_s)
-        if self._turns.is_busy:
-            self._turns.collect()
         if request.op == "enter" and (turn := self._turns.offer(request.body, timeout_s)) is not None:
             return self._enter(request, turn, until)
-        if request.op == "leave" and (own := self._turns.take_holder(request.body)) is not None:
-            return self._pass_on(request, own, until)
-        return self._call(request, until)
+        return self._call(request, until, self._turns.holder_of(request.body) if request.op == "leave" else None)
 
-    def _call(self, request: Request[T], until: float) -> T:
+    def _call(self, request: Request[T], until: float, holder: PostgresConnection | None = None) -> T:
+        """Send a request. For a leave, ``holder`` is the connection that holds the claim's turn lock."""
+
         def send(connection: PostgresConnection, may_resend: bool) -> list[T]:
-            (reply,) = connection.exchange([request.body], self._left_s(until), self._replies.begins)
+            call = request.body if holder is None else passing_on(request.body, holder, connection)
+            (reply,) = connection.exchange([call], self._left_s(until), self._replies.begins)
             return [] if may_resend and self._replies.must_resend(reply) else [self._parse(request, reply, connection)]
 
         for attempt in range(1, ATTEMPTS + 1):
-            for outcome in self._pool.lend(partial(send, may_resend=attempt < ATTEMPTS), self._left_s(until)):
+            for outcome in self._pool.borrow(partial(send, may_resend=attempt < ATTEMPTS), self._left_s(until), holder):
                 self._signals.note(request, outcome)
                 return outcome
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Enter a claim. If it has to wait, a connection is kept for that in ``turn.connection``."""
+        """Enter a claim. If it has to wait, ``turn.connection`` is the connection whose query does that."""
 
-        def send(connection: PostgresConnection) -> tuple[T, PostgresConnection | None] | None:
+        def send(connection: PostgresConnection) -> list[T]:
             if not connection.has_turns or self._replies.begins:
-                return None
-            reply = self._turns.enter(request.body, connection, self._left_s(until))
+                return []
+            reply, waits = self._turns.enter(request.body, turn, connection, self._left_s(until))
             if self._replies.must_resend(reply):
-                return None
-            return self._replies.parse(request, reply, connection), connection if connection.awaits_turn else None
+                return []
+            outcome = self._replies.parse(request, reply, connection)
+            turn.connection = connection if waits else None
+            return [outcome]
 
         try:
-            if (entered := self._pool.lend(send, self._left_s(until))) is not None:
-                # Not during the loan: from now on, another thread may end the wait and give the connection back.
-                outcome, turn.connection = entered
-                turn.claim = request.body[1][1]
+            for outcome in self._pool.borrow(send, self._left_s(until)):
                 return outcome
         finally:
             if turn.connection is None:
                 self._turns.forget(turn)
-        return self._call(request, until)
-
-    def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
-        """Leave, and wake the next waiter. ``own`` is the connection that holds the claim's turn lock."""
-        try:
-            (reply,) = own.exchange([self._turns.passing_on(request.body, own)], self._left_s(until))
-            if not self._replies.must_resend(reply):
-                return self._parse(request, reply, own)
-        finally:
-            self._pool.give_back(own)
         return self._call(request, until)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
@@ -117,11 +102,16 @@ class PostgresLink:
                 self._replies.call_many(requests, connection),
                 lambda calls: connection.exchange(calls, self._left_s(until), self._replies.begins),
             )
+            for request, outcome in zip(requests, outcomes, strict=True):
+                self._signals.note(request, outcome)
             self._clean_up(connection)
             return outcomes
 
         try:
-            return self._pool.lend(send, self._left_s(until), waits=False)
+            if any(map(self._signals.must_tie, requests)):
+                self._signals.tie(timeout_s)
+            borrow = self._pool.borrow_first if requests[0].op == "renew" else self._pool.borrow
+            return borrow(send, self._left_s(until))
         except HoldfastError as error:
             raise_interruption(error)
             return [error] * len(requests)
@@ -163,7 +153,7 @@ class PostgresLink:
                     raise reply
             return connection.pooled
 
-        return self._pool.lend(send, self._left_s(until))
+        return self._pool.borrow(send, self._left_s(until))
 
     def close(self) -> None:
         self._pool.close()
@@ -175,7 +165,7 @@ class PostgresLink:
             if not connection.closed:
                 abandon(connection)
         self._signals.abandon()
-        self._turns.close_sockets()
+        self._turns.close()
         self._start()
 
 

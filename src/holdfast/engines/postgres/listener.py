@@ -99,6 +99,9 @@ class PostgresListener:
             self._channels.pop(channel, None)
         self._wake.wake()
 
+    def wake(self) -> None:
+        self._wake.wake()
+
     def close(self) -> None:
         self._closing.set()
         self._wake.wake()
@@ -135,7 +138,9 @@ class PostgresListener:
         except BaseException:
             connection.close()
             raise
-        self._connection = connection
+        former, self._connection = self._connection, connection
+        if former is not None:
+            former.close()
         self.connected.set()
 
     def _update_channels(self, connection: PostgresConnection, until: float) -> None:
@@ -158,7 +163,8 @@ class PostgresListener:
             if self._closing.is_set():
                 break
             self.connected.clear()
-            if self._connection is not None:
+            # The server may only be slow. Closing a connection that leases are tied to would tell it that we are dead.
+            if self._connection is not None and not self.target.ends_with_connection:
                 self._connection.close()
             self.on_disconnect()
             while not self._closing.is_set():
@@ -179,6 +185,8 @@ class PostgresListener:
         assert connection is not None
         pg = connection.pg
         while not self._closing.is_set():
+            if connection.life != self.target.history.life:
+                raise Unavailable("the server or the schema has changed")
             for notification in iter(pg.notifies, None):
                 self._deliver(notification)
             readable = self._system.ready_sockets(

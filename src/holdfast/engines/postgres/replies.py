@@ -32,7 +32,13 @@ class PostgresReplies:
             raise reply
         if reply.status == ERROR:
             raise connection.error_of(reply)
-        if request.body[0].rows:
+        statement, history = request.body[0], connection.target.history
+        if statement.grants:
+            connection.life = history.note(reply)
+        if connection.life != history.life:
+            connection.closed = True  # the next connection finds out what has happened
+            raise connection.unknown_outcome("the server or the schema has changed")
+        if statement.rows:
             return request.parse(rows_of(reply))
         return request.parse(reply.get_value(0, 0))
 

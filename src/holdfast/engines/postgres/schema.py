@@ -18,32 +18,50 @@ BINARY = (BYTEA, BYTEAS, INT8S, TEXTS)
 """The types whose values are sent in binary, so that nothing has to be escaped."""
 
 
+WITNESS = (
+    "pg_catalog.concat('@schema@.meta'::regclass::oid, ' ',"
+    " pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time())),"
+    " CASE WHEN pg_catalog.current_setting('synchronous_commit') IN ('off', 'local')"
+    " THEN pg_catalog.current_setting('synchronous_commit')"
+    " WHEN pg_catalog.current_setting('synchronous_standby_names') = '' THEN 'local' ELSE 'on' END,"
+    " pg_catalog.txid_current_if_assigned()"
+)
+"""The columns that follow a grant or a renewal: the server's life, how far a commit goes, and the transaction's id.
+
+Each reply has them, because a connection outlasts a schema, and behind a pooler even a server.
+"""
+
+
 class Statement:
     """An SQL statement, or without ``sql`` a call of the stored function ``name``.
 
     In ``sql``, @schema@ stands for the schema. With ``rows``, it returns a list of rows instead of a single value.
+    The reply of a function that ``grants`` also has the columns of `WITNESS`.
     """
 
-    __slots__ = ("formats", "name", "result_format", "rows", "sql", "types")
+    __slots__ = ("formats", "grants", "name", "result_format", "rows", "sql", "types")
 
-    def __init__(self, name: str, types: tuple[int, ...], rows: bool = False, sql: str = "") -> None:
+    def __init__(
+        self, name: str, types: tuple[int, ...], rows: bool = False, sql: str = "", *, grants: bool = False
+    ) -> None:
         self.name = name
         self.types = types
         self.formats = [int(one in BINARY) for one in types]  # a list, because psycopg 3.2 accepts no tuple
         self.rows = rows
         self.result_format = int(rows)
-        self.sql = sql
+        self.grants = grants
+        marks = ",".join(f"${number}" for number in range(1, len(types) + 1))
+        self.sql = (
+            sql or f"SELECT {'* FROM ' if rows else ''}@schema@.{name}({marks}){f', {WITNESS}' if grants else ''}"
+        )
 
     def text(self, schema: str) -> bytes:
-        if self.sql:
-            return self.sql.replace("@schema@", f'"{schema}"').encode()
-        marks = ",".join(f"${number}" for number in range(1, len(self.types) + 1))
-        return f'SELECT {"* FROM " if self.rows else ""}"{schema}".{self.name}({marks})'.encode()
+        return self.sql.replace("@schema@", f'"{schema}"').encode()
 
 
-ENTER = Statement("enter", (BYTEA, BYTEA, BOOL, INT8, INT8, INT8, TEXT, TEXT, BOOL, BYTEA, BYTEA))
+ENTER = Statement("enter", (BYTEA, BYTEA, BOOL, INT8, INT8, INT8, TEXT, TEXT, BOOL, BYTEA, BYTEA), grants=True)
 LEAVE = Statement("leave", (BYTEA, BYTEA, BOOL, INT8))
-RENEW = Statement("renew", (BYTEAS, BYTEAS, INT8S, TEXTS))
+RENEW = Statement("renew", (BYTEAS, BYTEAS, INT8S, TEXTS), grants=True)
 LOOK = Statement(
     "look", (BYTEA,), rows=True, sql="SELECT l.*, now - age - token FROM @schema@.now_us() now, @schema@.look($1) l"
 )
@@ -73,12 +91,17 @@ READ_ENTRIES = Statement(
     " LEFT JOIN @schema@.entry e ON e.cell = c.id AND ($2 OR e.key = ANY ($3)) WHERE c.name = $1",
 )
 """Like `READ` without the value: one row for each entry, which starts with the cell's version, token and claim."""
-DROP = Statement("drop", (BYTEA,))
+DROP = Statement(
+    "drop",
+    (BYTEA,),
+    sql="SELECT @schema@.drop($1) OR (SELECT @schema@.drop($1) IS NULL FROM @schema@.open($1, '', 0, '', 0))",
+)
+"""A missing cell is made and dropped. Only a commit that writes waits for the standby, which may lack the first try."""
 PING = Statement("now_us", ())
 NOTIFY = Statement("notify", (TEXT, TEXT), sql="SELECT pg_catalog.pg_notify($1, $2)")
 PREPARED = (ENTER, LEAVE, RENEW, OPEN, PUT)
 
-ENTER_IN_TURN = Statement("enter_in_turn", (BYTEA, BYTEA, INT8, TEXT, BYTEA, BYTEA))
+ENTER_IN_TURN = Statement("enter_in_turn", (BYTEA, BYTEA, INT8, TEXT, BYTEA, BYTEA), grants=True)
 AWAIT_TURN = Statement("await_turn", (BYTEA, TEXT))
 PASS_ON = Statement("pass_on", (BYTEA, BYTEA, BOOL, INT8, INT8, INT8))
 UNLOCK = Statement("unlock", (INT8, INT8), sql="SELECT pg_catalog.pg_advisory_unlock($2 # ($1 << 51))")
@@ -134,14 +157,16 @@ _TABLES_AND_FUNCTIONS = "\n".join(map(_text, ("turnstile.sql", "admission.sql", 
 
 
 def script(schema: str) -> bytes:
-    quoted = f'"{schema}"'
-    meta = f"CREATE TABLE {quoted}.meta (version integer NOT NULL);\nINSERT INTO {quoted}.meta VALUES ({LAYOUT});"
-    return f"{_TABLES_AND_FUNCTIONS}\n{meta}".replace("@schema@", quoted).encode()
+    meta = (
+        "CREATE TABLE @schema@.meta (version integer NOT NULL, created timestamptz DEFAULT pg_catalog.now());\n"
+        f"INSERT INTO @schema@.meta VALUES ({LAYOUT});"
+    )
+    return f"{_TABLES_AND_FUNCTIONS}\n{meta}".replace("@schema@", f'"{schema}"').encode()
 
 
 def is_current(schema: str) -> str:
     """Return an SQL expression that is true if the schema has all columns and functions of this release."""
-    return _has(schema, "revision_4()")
+    return _has(schema, "revision_5()")
 
 
 def has_turns(schema: str) -> str:
@@ -163,8 +188,8 @@ def _has_sizes(schema: str) -> str:
 def extension(schema: str) -> str:
     """Return the SQL that adds the columns and functions that an older ``schema`` lacks.
 
-    The upgrade is skipped if the role does not own the schema, or a table stays locked for 500 ms. Waiting longer could
-    make PostgreSQL detect a deadlock and abort another client's transaction.
+    The upgrade is skipped if the role does not own the schema, a publication names the table ``client``, or a table
+    stays locked for 500 ms. Waiting longer could make PostgreSQL detect a deadlock and abort another client's call.
     """
     return f"""DO $extension$ BEGIN
   PERFORM pg_catalog.set_config('lock_timeout', '500ms', true);
@@ -174,7 +199,9 @@ def extension(schema: str) -> str:
     UPDATE @schema@.claim c SET capacity = t.capacity FROM @schema@.turnstile t WHERE t.id = c.turnstile;
   END IF;
   IF NOT {is_current(schema)} THEN
+    ALTER TABLE @schema@.client SET UNLOGGED,
+      ADD IF NOT EXISTS ttl bigint NOT NULL DEFAULT 60000000, ADD IF NOT EXISTS missed bigint;
     EXECUTE $functions${_text("admission.sql")}{_text("turns.sql")}$functions$;
   END IF;
-EXCEPTION WHEN insufficient_privilege OR lock_not_available THEN
+EXCEPTION WHEN insufficient_privilege OR lock_not_available OR object_not_in_prerequisite_state THEN
 END $extension$""".replace("@schema@", f'"{schema}"')

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 from typing import Any
 
@@ -22,6 +23,8 @@ class SharedPostgresConnection:
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(connection.fileno, self._receive)
         self._awaits_writable = False
+        self._is_open = True
+        self._closing: asyncio.Future[None] | None = None
 
     @property
     def closed(self) -> bool:
@@ -90,16 +93,27 @@ class SharedPostgresConnection:
     def _fail(self, error: OutcomeUnknown, unsent: Sequence[asyncio.Future[Any]] = ()) -> None:
         """Close the connection, and give ``error`` to all unanswered calls and to ``unsent``."""
         log.info("the connection to PostgreSQL at %s is closed: %s", self.connection.where, error)
-        self.close()
-        futures = [*self.connection.waiters, *unsent]
-        self.connection.waiters.clear()
-        for future in futures:
+        self._end(error, unsent)
+
+    def _end(self, error: OutcomeUnknown, unsent: Sequence[asyncio.Future[Any]] = ()) -> None:
+        was_open, self._is_open, self.connection.closed = self._is_open, False, True
+        for future in [*(self.connection.waiters if was_open else ()), *unsent]:
             if future is not None and not future.done():
                 future.set_result(error)
-
-    def close(self) -> None:
-        self.connection.closed = True
-        if not self._loop.is_closed():
+        if was_open:
             self._loop.remove_reader(self.connection.fileno)
             self._loop.remove_writer(self.connection.fileno)
-        self.connection.close()
+            if self.connection.has_calls:  # cancelling them blocks
+                with contextlib.suppress(RuntimeError):  # the loop's threads have been shut down
+                    self._closing = self._loop.run_in_executor(None, self.connection.close)
+            if self._closing is None:
+                self.connection.close()
+
+    async def close(self) -> None:
+        """Close the connection, and wait until its unanswered calls have been cancelled."""
+        if self._loop.is_closed():
+            self.connection.close()
+            return
+        self._end(self.connection.unknown_outcome("the connection was closed"))
+        if self._closing is not None:
+            await asyncio.shield(self._closing)

@@ -119,9 +119,16 @@ class SignalSource:
         if self._listener is not None:
             self._listener.remove(channel)
 
-    @property
-    def is_connected(self) -> bool:
-        return self._listener is not None and self._listener.connected.is_set()
+    def follow_calls(self) -> None:
+        """Have the listener check that it is on the server that the calls have just connected to."""
+        if self._listener is not None:
+            self._listener.wake()
+
+    def must_tie(self, request: Request[Any]) -> bool:
+        """Return whether `tie` must be called before ``request`` is sent."""
+        if not self._target.ends_with_connection or request.op != "enter":
+            return False
+        return self._listener is None or not self._listener.connected.is_set()
 
     def tie(self, timeout_s: float) -> None:
         """Make sure that the listener is connected, since with ``ends_with_connection`` the leases end with it."""
@@ -137,7 +144,11 @@ class SignalSource:
 
     def note(self, request: Request[Any], outcome: Any) -> None:
         """Update the tied claims after ``request`` has finished with ``outcome``."""
-        if self._target.ends_with_connection and request.op in ("enter", "leave"):
+        if (
+            self._target.ends_with_connection
+            and request.op in ("enter", "leave")
+            and not isinstance(outcome, Exception)
+        ):
             claim = request.body[1][1].decode()
             if request.op == "enter" and outcome.state in (State.ADMITTED, State.WAITING):
                 self._tied.add(claim)

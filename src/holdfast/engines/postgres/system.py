@@ -9,7 +9,7 @@ import contextlib
 import secrets
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, TypeVar
 
 from ..._util import clock, descriptors
@@ -60,7 +60,10 @@ class System:
         """Connect to ``target``, and return the libpq connection."""
         return connecting.connect(target, timeout_s)
 
-    def ready_sockets(self, until: float, *sockets: int, writes: bool = False) -> set[int]:
+    def cancel(self, pg: Any, until: float) -> None:
+        connecting.cancel(pg, until)
+
+    def ready_sockets(self, until: float, *sockets: int, writes: Collection[int] = ()) -> set[int]:
         """Wait until one of ``sockets`` is ready or `monotonic` reaches ``until``, and return those that are ready."""
         return connecting.ready_sockets(until, *sockets, writes=writes)
 

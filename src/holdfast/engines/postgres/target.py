@@ -19,10 +19,14 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from ..._transport.urls import is_port, parse_options, resolve_aliases
 from ...errors import Misuse, Unsupported, shown
+from .history import History
 
 SCHEMA = "holdfast"
-OPTIONS = ("schema", "listen_url", "ends_with_connection")
+OPTIONS = ("schema", "listen_url", "ends_with_connection", "max_connections")
 """The options in a URL that holdfast reads. All others go to libpq."""
+
+MAX_CONNECTIONS = 2
+"""One connection for calls and one for signals, because by default PostgreSQL accepts only 100."""
 
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
 
@@ -40,16 +44,30 @@ class Postgres:
 
     If ``ends_with_connection`` is true, a lock is released as soon as the server notices that its holder's connection
     is closed. Even a short network failure can then make a holder lose its lock.
+
+    ``max_connections`` is how many connections a blocking client keeps, by default 2. One of them receives
+    notifications, and its threads share the others.
     """
 
     def __init__(
-        self, source: Any, *, schema: str = SCHEMA, listen_url: str | None = None, ends_with_connection: bool = False
+        self,
+        source: Any,
+        *,
+        schema: str = SCHEMA,
+        listen_url: str | None = None,
+        ends_with_connection: bool = False,
+        max_connections: int | None = None,
     ) -> None:
+        most = str(MAX_CONNECTIONS if max_connections is None else max_connections)
         if isinstance(source, str):
             source, options = _split_options(resolve_aliases(source))
             schema = options.get("schema", schema)
             listen_url = options.get("listen_url", listen_url)
             ends_with_connection = _parse_bool(options.get("ends_with_connection", str(ends_with_connection)))
+            most = options.get("max_connections", most)
+        if not re.fullmatch("[0-9]{1,4}", most) or int(most) < 2:
+            raise Misuse(f"max_connections= must be a whole number from 2 to 9999, not {shown(most)}")
+        self.max_connections = int(most)
         if not _IDENTIFIER.fullmatch(schema) or schema.lower().startswith("pg_"):
             raise Misuse(
                 f"schema= must be a plain name, not {shown(schema)}: use at most 63 letters, digits and "
@@ -79,6 +97,9 @@ class Postgres:
         self.identity = _identity(given, source) + f"#{schema}"
         self.listener = self if listen_url is None else Postgres(listen_url, schema=schema)
         self.listens_elsewhere = listen_url is not None
+        self.history = self.listener.history = History()
+        self.avoided = ("", "")
+        """The host and port that last left a call unanswered or was refused. The other hosts are tried first."""
         self.polls = False
         """Set once it is known that signals cannot arrive, so that waiters poll."""
 
@@ -98,7 +119,7 @@ class Postgres:
         return found or [""]
 
     def attempts(self) -> list[bytes]:
-        """Return libpq's connection settings for each host, to try one host after another."""
+        """Return libpq's connection settings for each host, in the order in which to try them."""
         params = dict(self._conninfo())
         params.setdefault("fallback_application_name", "holdfast")
         params.pop("connect_timeout", None)  # each call has a timeout of its own
@@ -107,12 +128,13 @@ class Postgres:
         count = max([1, *(len(lists[name]) for name in names if name != "port")])
         if count > 1 and not os.environ.get("PGTARGETSESSIONATTRS"):
             params.setdefault("target_session_attrs", "read-write")
-        made: list[bytes] = []
+        made: list[tuple[bool, int, bytes]] = []
         for number in range(count):
             for name, values in lists.items():
                 params[name] = values[number] if len(values) > 1 else values[0]
-            made.append(make_conninfo("", **params).encode())
-        return made
+            place = params.get("host") or params.get("hostaddr"), params.get("port") or self.avoided[1]
+            made.append((place == self.avoided, number, make_conninfo("", **params).encode()))
+        return [conninfo for _, _, conninfo in sorted(made)]
 
 
 def parse_url(url: str) -> dict[str, Any]:

@@ -1,21 +1,23 @@
 """Waiting on PostgreSQL in such a way that a release wakes only the next claim.
 
 Each claim holds an advisory lock, its turn lock, on which the claim behind it blocks (see turns.sql). The waiting
-thread runs the blocking query itself. Only one thread of a client can wait this way at a time; the others are woken
-through LISTEN/NOTIFY.
+thread sends the blocking query itself, and leaves the connection in the pool. A call that needs it cancels the query.
+Only one thread of a client can wait this way at a time; the others are woken through LISTEN/NOTIFY.
 """
 
 from __future__ import annotations
 
-import contextlib
+from functools import partial
 from typing import Any
 
 from ... import model
-from ..._transport.connection_pool import IDLE_S, ConnectionPool
+from ..._util.interruptions import raise_interruption
 from ...contract import Deliver
+from ...errors import HoldfastError
 from ...model import Signal
 from .connection import ERROR, Call, PostgresConnection, TurnLock
-from .schema import AWAIT_TURN, ENTER_IN_TURN, PASS_ON, UNLOCK
+from .pool import PostgresPool
+from .schema import AWAIT_TURN, ENTER_IN_TURN, PASS_ON
 from .system import System
 
 WAIT_S = 0.9
@@ -24,57 +26,26 @@ WAIT_S = 0.9
 A blocked query keeps PostgreSQL from removing dead rows, and the server may log any wait that exceeds 1 s.
 """
 
-UNLOCK_S = 1.0
-"""The timeout for releasing a turn lock."""
+SHARED_S = 1.0
+"""For how long no thread waits this way after another has needed the connection, since each cancel delays a call."""
+
+LENT_S = 0.01
+"""How soon a waiter looks at its connection again while another thread has it."""
 
 _SIGNALS = {b"a": (model.ADMITTED,), b"b": (model.WANTED, model.ADMITTED)}
-
-
-class PostgresPool(ConnectionPool[PostgresConnection]):
-    """A pool from which a thread can also take one particular connection."""
-
-    reserved = 1  # for the query that blocks on a turn lock
-
-    def take_idle(self, connection: PostgresConnection) -> bool:
-        """Take ``connection`` out of the pool. Return False if it is in use or closed."""
-        if not self._remove_idle(connection):
-            return False
-        return self._now() - connection.idle_since < IDLE_S or self._check(connection, 0.0) is connection
-
-    def give_back(self, connection: PostgresConnection) -> None:
-        if connection.awaits_turn:
-            return
-        try:
-            if connection.must_release_turn and connection.is_reusable and not connection.closed:
-                connection.exchange([release_turn_lock(connection)], UNLOCK_S)
-        finally:
-            super().give_back(connection)
-
-    def end_wait(self, connection: PostgresConnection) -> None:
-        """Give back the connection that a `TurnWait` has kept. It is closed if its result has not come."""
-        connection.awaits_turn = False
-        self.give_back(connection)
-
-
-def release_turn_lock(connection: PostgresConnection) -> Call:
-    """Forget the connection's turn lock, and return the call that the caller must send to release it."""
-    lock = connection.turn
-    assert lock is not None
-    connection.is_reusable = False  # if the call is never sent, only closing the connection releases the lock
-    connection.turn, connection.must_release_turn = None, False
-    return UNLOCK, (lock.queue, lock.token)
 
 
 class TurnWait:
     """The state of a thread that blocks on the turn lock of the claim ahead."""
 
-    __slots__ = ("claim", "connection", "reader", "thread")
+    __slots__ = ("claim", "connection", "reader", "result", "thread")
 
     def __init__(self, thread: int) -> None:
         self.thread = thread
         self.claim = b""
         self.connection: PostgresConnection | None = None
-        """The connection whose query blocks until this thread's turn comes. It is kept out of the pool meanwhile."""
+        """The connection whose query blocks until this thread's turn comes."""
+        self.result: Any = None
         self.reader: object = None
         """The reader given to `TurnWaits.begin`, or None until the thread starts to wait."""
 
@@ -89,15 +60,15 @@ class TurnWaits:
         # The one wait, if any, under the key "". It is a dict so that `setdefault` can take the place atomically.
         self._turns: dict[str, TurnWait] = {}
         self._threads = system.thread_local()
-        # The id of the thread that is running `deliver`, or 0.
+        # The id of the waiting thread while it handles its query's result, or 0.
         self._delivering = 0
-        # The connections whose abandoned query is still blocked, with the time by which its reply must have come.
-        self._busy: dict[PostgresConnection, float] = {}
+        self._shared_until = -model.NEVER_S
         self._wake = system.wake_socket()
 
     def offer(self, call: Call, timeout_s: float) -> TurnWait | None:
-        # The pool has reserved one connection, which a wait that was given up may still occupy.
-        if self._turns or self._busy or timeout_s < WAIT_S or not getattr(self._threads, "waits", False):
+        if self._turns or timeout_s < WAIT_S or not getattr(self._threads, "waits", False):
+            return None
+        if self._system.monotonic() < self._shared_until:
             return None
         address, _, nowait, weight, _, capacity, channel, _, tied, *_ = call[1]
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
@@ -108,51 +79,43 @@ class TurnWaits:
         turn = TurnWait(self._system.thread_id())
         return turn if self._turns.setdefault("", turn) is turn else None
 
-    def enter(self, call: Call, connection: PostgresConnection, timeout_s: float) -> Any:
+    def enter(self, call: Call, turn: TurnWait, connection: PostgresConnection, timeout_s: float) -> tuple[Any, bool]:
+        """Enter a claim. Return the reply, and whether the connection now waits for the turn lock of another."""
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
+        turn.claim = claim or b""
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
             # A connection has only one turn lock. Releasing the old one is safe, since it only serves as a signal.
-            calls.insert(0, release_turn_lock(connection))
-        reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
+            calls.insert(0, connection.release_turn())
+        wait: Call = (AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000)))
+        reply = connection.exchange(calls, timeout_s, last=(wait, partial(self._answered, turn)))[-1]
         if len(words := _text(reply).split()) > 4:
-            # This is noted before `finish` makes the connection reusable, or an interruption would leave the lock held.
-            connection.turn = TurnLock(claim or b"", words[4], words[1])
+            # This is noted before the connection is reusable, or an interruption would leave the lock held.
+            connection.turn = TurnLock(turn.claim, words[4], words[1])
         if words:
             self._threads.waits = len(words) > 4
-        if words[5:] not in ([], [b"0"]):
-            connection.awaits_turn = True
-        elif not connection.closed:
-            # There is nothing to wait for, but the query was sent. A later wait could take its result for an admission.
-            connection.finish(UNLOCK_S)
-        return reply
+        connection.is_reusable = not connection.closed
+        return reply, words[5:] not in ([], [b"0"])
+
+    def _answered(self, turn: TurnWait, result: Any) -> None:
+        turn.result = result
+        if turn.connection is not None and turn.thread != self._system.thread_id():
+            self._shared_until = self._system.monotonic() + SHARED_S
+        if turn.reader is not None:
+            self.interrupt()
 
     def forget(self, turn: TurnWait) -> None:
         if self._turns.get("") is turn:
             self._turns.clear()
-            if turn.connection is not None:
-                self._busy[turn.connection] = self._system.monotonic() + WAIT_S + UNLOCK_S
-                if self._pool.closed:
-                    self._discard_busy()
 
-    def take_holder(self, call: Call) -> PostgresConnection | None:
-        claim = call[1][1]
+    def holder_of(self, leave: Call) -> PostgresConnection | None:
+        """Return the connection that holds the turn lock of the claim that leaves, if there is one."""
+        claim = leave[1][1]
         turn = self._turns.get("")
         if turn is not None and turn.claim == claim and turn.reader is None:
             # No thread has begun to wait, so none will clean up.
             self.forget(turn)
-        for connection in self._pool:
-            if connection.turn is not None and connection.turn.claim == claim:
-                if self._pool.take_idle(connection):
-                    return connection
-                connection.must_release_turn = True
-        return None
-
-    def passing_on(self, call: Call, connection: PostgresConnection) -> Call:
-        lock = connection.turn
-        assert lock is not None
-        connection.turn, connection.is_reusable = None, False  # as in `release_turn_lock`
-        return PASS_ON, (*call[1], lock.queue, lock.token)
+        return next((one for one in self._pool if (lock := one.turn) is not None and lock.claim == claim), None)
 
     def begin(self, reader: object) -> bool:
         self._threads.waits = True
@@ -174,25 +137,46 @@ class TurnWaits:
 
     def wait(self, timeout_s: float) -> None:
         turn = self._turns.get("")
-        connection = None if turn is None else turn.connection
-        wake = self._wake.fileno
-        sockets = [wake] if connection is None else [wake, connection.fileno]
-        result = None if connection is None else connection.late_result()
-        if result is None:
-            ready = self._system.ready_sockets(self._system.monotonic() + min(timeout_s, WAIT_S), *sockets)
-            if wake in ready:
-                self._wake.clear()
-            elif ready and connection is not None:
-                result = connection.late_result()
-        if result is not None and turn is not None and connection is not None:
-            turn.connection = None
-            self._pool.end_wait(connection)
-            self._delivering = self._system.thread_id()
-            try:
-                for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
+        if turn is None or (connection := turn.connection) is None:
+            self._sleep(timeout_s)
+            return
+        is_readable = turn.result is None and not connection.closed and self._sleep(timeout_s, connection.fileno)
+        self._delivering = self._system.thread_id()
+        try:
+            is_lent = is_readable and not self._collect(connection)
+            if turn.result is not None or connection.closed:
+                turn.connection = None
+                for kind in _SIGNALS.get(_text(turn.result), (model.NUDGE,)):
                     self.deliver(Signal(kind, turn.claim.decode()))
-            finally:
-                self._delivering = 0
+        finally:
+            self._delivering = 0
+        if is_lent and turn.connection is not None:
+            self._sleep(min(timeout_s, LENT_S))
+
+    def _sleep(self, timeout_s: float, *sockets: int) -> bool:
+        """Sleep until `interrupt` is called or one of ``sockets`` is readable. Return whether the latter woke us."""
+        wake = self._wake.fileno
+        try:
+            ready = self._system.ready_sockets(self._system.monotonic() + min(timeout_s, WAIT_S), wake, *sockets)
+        except OSError as error:  # on Windows, if another thread has closed the connection
+            raise_interruption(error)
+            return False
+        if wake in ready:
+            self._wake.clear()
+        return bool(ready - {wake})
+
+    def _collect(self, connection: PostgresConnection) -> bool:
+        """Read what has come on ``connection``. Return False if another thread has it, or is about to."""
+
+        def collect(lent: PostgresConnection) -> bool:
+            lent.collect()
+            return lent is connection
+
+        try:
+            return self._pool.is_idle(connection) and self._pool.borrow(collect, 0.0, connection)
+        except HoldfastError as error:
+            raise_interruption(error)
+            return False
 
     def interrupt(self) -> None:
         # The waiting thread is awake if it calls this from `deliver`.
@@ -200,38 +184,22 @@ class TurnWaits:
             # This is needed even in a signal handler of that thread, because Python resumes the wait afterwards.
             self._wake.wake()
 
-    @property
-    def is_busy(self) -> bool:
-        return bool(self._busy)
-
-    def collect(self) -> None:
-        """Give back the busy connections whose queries have returned, and close those whose replies are overdue."""
-        for connection in list(self._busy):
-            due = self._busy.pop(connection, None)
-            if due is None:  # another thread has taken it
-                continue
-            if connection.late_result() is not None or self._system.monotonic() > due:
-                self._pool.end_wait(connection)
-            else:
-                self._busy[connection] = due
-        if self._pool.closed:
-            self._discard_busy()
-
-    def _discard_busy(self) -> None:
-        with contextlib.suppress(KeyError):  # `popitem` raises this once none is left
-            while True:
-                self._pool.discard(self._busy.popitem()[0])
-
     def close(self) -> None:
-        self._discard_busy()
-        self.close_sockets()
-
-    def close_sockets(self) -> None:
         self._wake.close()
 
 
+def passing_on(leave: Call, holder: PostgresConnection, lent: PostgresConnection) -> Call:
+    """Return what to send on ``lent`` for a claim that leaves. Only ``holder`` can release its turn lock with it."""
+    if (lock := holder.turn) is None or lock.claim != leave[1][1]:
+        return leave
+    if holder is lent:
+        return PASS_ON, (*leave[1], *holder.release_turn()[1])
+    holder.must_release_turn = True
+    return leave
+
+
 def _text(result: Any) -> bytes:
-    if isinstance(result, Exception) or result.status == ERROR:
+    if result is None or isinstance(result, Exception) or result.status == ERROR:
         return b""
     text: bytes = result.get_value(0, 0)
     return text

@@ -28,6 +28,28 @@ CREATE OR REPLACE FUNCTION @schema@.sent_again(p_turnstile bigint, p_id bytea) R
   UPDATE @schema@.claim SET inbox = ltrim(inbox, '+') WHERE turnstile = p_turnstile AND id = p_id RETURNING token
 $$;
 
+-- Register the calling connection for the client `p_inbox`. That client's claims end when this connection closes, if
+-- they are marked as `tied`. Also remove the registrations whose connections and claims have both ended.
+CREATE OR REPLACE FUNCTION @schema@.tie(p_inbox text) RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout';
+  DELETE FROM @schema@.client WHERE missed + ttl < @schema@.now_us();
+  UPDATE @schema@.client k SET missed = @schema@.now_us()
+    WHERE missed IS NULL AND NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) b WHERE b.pid = k.pid);
+  INSERT INTO @schema@.client SELECT p_inbox, pid, backend_start FROM pg_stat_get_activity(pg_backend_pid())
+  ON CONFLICT (inbox) DO UPDATE SET pid = excluded.pid, started = excluded.started, missed = NULL
+$$;
+
+-- Return whether this run of the server has seen the client's registered connection close. A restart or a failover ends
+-- the connections of live clients too, so a registration that is missing or older than the server proves nothing.
+CREATE OR REPLACE FUNCTION @schema@.has_closed(p_inbox text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN EXISTS (
+    SELECT FROM @schema@.client k WHERE k.inbox = p_inbox AND k.started >= pg_postmaster_start_time() AND NOT EXISTS (
+      SELECT FROM pg_stat_get_activity(k.pid) b WHERE b.backend_start IS NULL OR b.backend_start = k.started
+    )
+  );
+END $$;
+
 -- Delete expired claims, and `tied` claims whose connection has closed. Admit waiters in their place. If the clock was
 -- set back, first shorten the leases so that none ends more than its TTL from now.
 CREATE OR REPLACE FUNCTION @schema@.sweep(s @schema@.turnstile, now bigint) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
@@ -39,11 +61,12 @@ BEGIN
     UPDATE @schema@.claim SET ends = now + ttl WHERE turnstile = s.id AND ends > now + ttl;
     s.touched := now;
   END IF;
+  -- A transaction keeps the list of connections that it read first, which lacks the clients that have come since. The
+  -- list must be read after the registrations.
+  IF s.tied THEN PERFORM pg_stat_clear_snapshot(); END IF;
   FOR c IN
-    DELETE FROM @schema@.claim o WHERE o.turnstile = s.id AND (o.ends <= now OR (s.tied AND o.tied AND NOT EXISTS (
-      SELECT FROM @schema@.client k JOIN pg_stat_get_activity(NULL) b ON b.pid = k.pid
-      WHERE k.inbox = o.inbox AND (b.backend_start IS NULL OR b.backend_start = k.started)
-    ))) RETURNING o.token, o.weight
+    DELETE FROM @schema@.claim o WHERE o.turnstile = s.id
+      AND (o.ends <= now OR (s.tied AND o.tied AND @schema@.has_closed(o.inbox))) RETURNING o.token, o.weight
   LOOP
     went := true;
     IF c.token <= s.frontier THEN
@@ -238,5 +261,7 @@ BEGIN
   RETURN @schema@.leave(p_address, p_id, p_bury, p_stone);
 END $$;
 
--- Nobody calls this function. Its name tells clients that the schema has the functions of this file and admission.sql.
+-- Nobody calls these functions. Their names tell clients that the schema has the functions of this file and
+-- admission.sql. Without `revision_4`, a client of that revision would put its own functions back.
 CREATE OR REPLACE FUNCTION @schema@.revision_4() RETURNS void LANGUAGE sql AS '';
+CREATE OR REPLACE FUNCTION @schema@.revision_5() RETURNS void LANGUAGE sql AS '';

@@ -74,10 +74,13 @@ CREATE TABLE @schema@.tombstone (
 );
 
 -- The clients whose claims end when their LISTEN connection closes. `pid` and `started` identify that connection.
-CREATE TABLE @schema@.client (
+-- The table is unlogged, so it is empty after a crash and on a promoted standby: see `has_closed`.
+CREATE UNLOGGED TABLE @schema@.client (
   inbox text PRIMARY KEY,
   pid integer NOT NULL,
-  started timestamptz NOT NULL
+  started timestamptz NOT NULL,
+  ttl bigint NOT NULL DEFAULT 60000000,  -- none of the client's claims has a longer TTL
+  missed bigint                          -- when `tie` first found that the connection is gone
 );
 
 CREATE FUNCTION @schema@.now_us() RETURNS bigint LANGUAGE sql VOLATILE AS $$
@@ -180,12 +183,4 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     (t.alone IS NOT NULL AND t.next_end > @schema@.now_us())
     OR EXISTS (SELECT FROM @schema@.claim c WHERE c.turnstile = t.id AND c.ends > @schema@.now_us())
   ) ORDER BY t.address
-$$;
-
--- Register the calling connection for the client `p_inbox`. That client's claims end when this connection closes, if
--- they are marked as `tied`. Also remove the registrations of closed connections.
-CREATE FUNCTION @schema@.tie(p_inbox text) RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  DELETE FROM @schema@.client k WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) b WHERE b.pid = k.pid);
-  INSERT INTO @schema@.client SELECT p_inbox, pid, backend_start FROM pg_stat_get_activity(pg_backend_pid())
-  ON CONFLICT (inbox) DO UPDATE SET pid = excluded.pid, started = excluded.started
 $$;

@@ -1,0 +1,221 @@
+"""A client tells a server that may have forgotten claims from one that has kept them, and believes only the primary."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import signal
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+import holdfast
+from holdfast import Misuse, Unavailable
+from holdfast.engines.postgres import connecting
+from holdfast.engines.postgres.target import Postgres
+from holdfast.lab.servers import eventually
+from holdfast.lab.servers.postgres import PgBouncer, binary, new_folder, prepare
+from tests.support.postgres_live import LivePostgres
+
+pytestmark = pytest.mark.live
+
+Connect = Callable[..., Any]
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[LivePostgres]:
+    server = LivePostgres(tmp_path)
+    server.claims("makes the schema")
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def standby(server: LivePostgres, tmp_path: Path) -> Iterator[LivePostgres]:
+    folder = new_folder()
+    prepare(binary("pg_basebackup"), "-D", str(folder / "data"), "-d", server.url, "-R", "-c", "fast", "--no-sync")
+    (tmp_path / "standby").mkdir()
+    standby = LivePostgres(tmp_path / "standby", data=folder / "data")
+    shutil.rmtree(folder)
+    yield standby
+    standby.close()
+
+
+def make_synchronous(primary: LivePostgres) -> None:
+    primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
+    primary.sql("SELECT pg_reload_conf()")
+    eventually(lambda: primary.sql("SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"))
+
+
+def promote(standby: LivePostgres, primary: LivePostgres | None = None) -> None:
+    """Promote ``standby``, if ``primary`` is given once it has caught up with that."""
+    if primary is not None:
+        ((position,),) = primary.sql("SELECT pg_current_wal_lsn()")
+        eventually(lambda: standby.sql("SELECT pg_last_wal_replay_lsn() >= %s::pg_lsn", position)[0][0])
+    standby.sql("SELECT pg_promote()")
+
+
+def both(first: LivePostgres, second: LivePostgres) -> str:
+    return f"postgresql://postgres@127.0.0.1:{first.port},127.0.0.1:{second.port}/postgres"
+
+
+def is_let_in(client: Any, name: str = "free") -> bool:
+    """Return whether a lock that is free on the server can be had at once."""
+    lease = client.lock(name, ttl_s=300).try_acquire()
+    if lease is not None:
+        lease.release()
+    return lease is not None
+
+
+@pytest.mark.parametrize(
+    ("commit", "crashes", "is_kept"), [("on", True, True), ("off", False, True), ("off", True, False)]
+)
+def test_a_restart_keeps_others_out_only_if_it_may_have_lost_commits(
+    server: LivePostgres, connect: Connect, commit: str, crashes: bool, is_kept: bool
+) -> None:
+    client = connect(f"{server.url}?options=-csynchronous_commit%3D{commit}", patience_s=30.0)
+    assert is_let_in(client)
+    server.sql("CHECKPOINT")  # so the client has seen nothing that is lost, though others may have
+    if not crashes:
+        assert server.process is not None
+        server.process.send_signal(signal.SIGINT)
+        server.process.wait()
+    server.restart()
+    assert is_let_in(client) is is_kept
+
+
+@pytest.mark.quick_on("sync", "aio")
+@pytest.mark.parametrize("way", ["direct", "pooled"])
+def test_a_schema_that_another_client_has_made_anew_lets_nobody_in(
+    server: LivePostgres, connect: Connect, way: str, tmp_path: Path
+) -> None:
+    with contextlib.ExitStack() as stack:
+        url = stack.enter_context(PgBouncer(tmp_path, server)).url if way == "pooled" else server.url
+        client = connect(url, patience_s=30.0)
+        assert is_let_in(client)
+        server.sql("DROP SCHEMA holdfast CASCADE")
+        assert is_let_in(connect(server.url)), "a new client cannot know"
+        assert not is_let_in(client)
+
+
+@pytest.mark.slow
+def test_after_a_restart_without_data_the_next_holder_begins_when_the_last_has_ended(
+    server: LivePostgres, connect: Connect
+) -> None:
+    other = connect(server.url, patience_s=30.0)
+    other.ping()
+    lease = connect(server.url, patience_s=30.0).lock("x", ttl_s=3.0, renew=False).acquire()
+    server.kill()
+    server.new_data()
+    server.start()
+    other.lock("x", ttl_s=3.0).acquire(timeout_s=60).release()
+    assert not lease.is_held
+
+
+def test_a_restored_copy_that_lacks_what_the_client_has_seen_lets_nobody_in(
+    server: LivePostgres, connect: Connect
+) -> None:
+    server.kill()
+    prepare("cp", "-a", str(server.data), str(server.home / "copy"))
+    server.start()
+    client = connect(server.url, patience_s=30.0)
+    assert is_let_in(client)
+    server.kill()
+    shutil.rmtree(server.data)
+    (server.home / "copy").rename(server.data)
+    server.start()
+    assert not is_let_in(client)
+
+
+def test_with_recovery_s_even_a_new_client_waits_on_a_young_server(server: LivePostgres, connect: Connect) -> None:
+    assert not is_let_in(connect(f"{server.url}?recovery_s=600"))
+
+
+@pytest.mark.parametrize("is_synchronous", [True, False])
+def test_a_promotion_keeps_others_out_unless_commits_waited_for_a_standby(
+    server: LivePostgres, standby: LivePostgres, connect: Connect, is_synchronous: bool
+) -> None:
+    client = connect(both(server, standby), patience_s=30.0)
+    client.ping()
+    if is_synchronous:
+        make_synchronous(server)
+    assert is_let_in(client)
+    promote(standby, server)
+    server.kill()
+    assert is_let_in(client, "another") is is_synchronous
+
+
+@pytest.mark.slow
+def test_a_former_primary_that_returns_is_refused(
+    server: LivePostgres, standby: LivePostgres, connect: Connect
+) -> None:
+    client = connect(both(server, standby), patience_s=2.0)
+    promote(standby, server)
+    server.kill()
+    eventually(lambda: is_let_in(client))
+    server.start()
+    standby.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'holdfast'")
+    lease = client.lock("x").acquire()
+    assert (standby.holders("x"), server.holders("x")) == ([lease.token], [])
+    lease.release()
+    standby.kill()
+    with pytest.raises(Unavailable, match="former primary"):
+        client.ping()
+
+
+@pytest.mark.slow
+def test_a_former_primary_without_its_standby_is_left_for_its_successor(
+    server: LivePostgres, standby: LivePostgres, connect: Connect
+) -> None:
+    make_synchronous(server)
+    client = connect(both(server, standby))
+    client.ping()
+    promote(standby, server)
+    lease = client.lock("x", ttl_s=60).acquire(timeout_s=60)
+    assert standby.holders("x") == [lease.token]
+    lease.release()
+
+
+@pytest.mark.slow
+def test_an_admission_that_no_standby_has_does_not_count(server: LivePostgres, standby: LivePostgres) -> None:
+    """On a former primary, a holder's lease ends while it renews it with the successor."""
+    make_synchronous(server)
+    with ThreadPoolExecutor(1) as thread, holdfast.connect(server.url, patience_s=3.0) as client:
+        client.lock("x", ttl_s=300).acquire().detach()
+        waiter = thread.submit(lambda: client.lock("x", ttl_s=300).acquire())
+        eventually(lambda: server.waiters("x") == 1)
+        eventually(lambda: server.sql("SELECT 1 FROM pg_stat_activity WHERE query ~ '^LISTEN'"))
+        eventually(lambda: server.sql("SELECT 1 FROM holdfast.claim WHERE ends - since > ttl AND inbox <> ''"))
+        promote(standby, server)
+        with psycopg.connect(server.url, options="-c synchronous_commit=local") as direct:
+            direct.execute(
+                "UPDATE holdfast.claim SET ends = 1 WHERE inbox = ''; UPDATE holdfast.turnstile SET next_end = 1"
+            )
+            direct.execute("SELECT holdfast.look(':lock:x')")
+        eventually(lambda: waiter.done() or server.sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"))
+        assert not waiter.done()
+
+
+@pytest.mark.slow
+def test_a_standby_that_is_promoted_while_the_primary_hangs_is_found_by_the_attempt_under_way(
+    server: LivePostgres, standby: LivePostgres
+) -> None:
+    target = Postgres(both(standby, server))
+    server.pause()
+    with ThreadPoolExecutor(1) as thread:
+        attempt = thread.submit(connecting.connect, target, 100.0)
+        eventually(lambda: target.history.continuity.is_reached)  # the standby has refused
+        promote(standby)
+        found = attempt.result()
+        assert int(found.port) == standby.port
+        found.finish()
+
+
+def test_a_host_that_is_down_does_not_hide_a_wrong_login(server: LivePostgres) -> None:
+    url = f"postgresql://nobody@127.0.0.1:{server.port},127.0.0.1:1/postgres"
+    with holdfast.connect(url) as client, pytest.raises(Misuse, match="refused the user"):
+        client.lock("x").acquire(timeout_s=60)
