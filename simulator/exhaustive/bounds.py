@@ -1,0 +1,32 @@
+"""The searches that the tests make. Each is complete within its own bound, and they differ in what they spend it on."""
+
+from __future__ import annotations
+
+from .parts import Program
+from .search import Bound
+
+ANY = "lose delay stall evict interrupt close close_beside"
+
+PLAIN, ATTACH, UNRENEWED = Program(), Program("attach"), Program(renew=False)
+PROMPT, PROMPT_ATTACH = Program(is_prompt=True), Program("attach", is_prompt=True)
+
+QUICK = {
+    "holder": Bound((PLAIN,), steps=3, faults=1, kinds=ANY),
+    "waiter": Bound((PROMPT, PLAIN), steps=1, faults=1, kinds="lose delay evict"),
+    "two": Bound((PLAIN, PLAIN), steps=0, faults=1, kinds="lose interrupt", free="fork"),
+    "three": Bound((PLAIN, PLAIN, PLAIN), steps=0, faults=0),
+    "extend": Bound((UNRENEWED,), steps=2, faults=1, kinds="delay", free="extend"),
+    "attach": Bound((PROMPT, PROMPT_ATTACH, PROMPT_ATTACH), steps=1, faults=0, free="detach"),
+}
+
+DEEP = {
+    "holder": Bound((PLAIN,), steps=3, faults=2, kinds=ANY),
+    "rival": Bound((PLAIN, PROMPT), steps=3, faults=1, kinds="delay"),
+    "waiter": Bound((PROMPT, PLAIN), steps=3, faults=1, kinds="lose delay evict"),
+    "timeout": Bound((PROMPT, Program(timeout_s=1.0)), steps=1, faults=1, kinds=ANY),
+    "two": Bound((PLAIN, PLAIN), steps=1, faults=1),
+    "three": Bound((PROMPT, PLAIN, PROMPT), steps=1, faults=1),
+    "extend": Bound((Program("try_acquire", max_hold_s=2.0),), steps=2, faults=1, kinds=ANY, free="extend fork"),
+    "detach": Bound((PLAIN, PROMPT_ATTACH), steps=1, faults=1, kinds=ANY, free="detach"),
+    "attach": Bound((PROMPT, ATTACH), steps=0, faults=1, kinds=ANY, free="detach"),
+}
