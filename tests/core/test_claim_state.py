@@ -92,3 +92,18 @@ def test_no_other_file_writes_the_state_of_a_claim() -> None:
 
 def test_the_architecture_page_shows_the_current_rules() -> None:
     assert claim_table.table() in claim_table.PAGE.read_text(encoding="utf-8"), "run `make generate`"
+
+
+def test_a_lease_that_has_run_out_is_lost_also_if_the_client_closes_before_the_renewer_sees_it() -> None:
+    claim_state = held()
+    assert TELL in claim_state.drop(15.0, 15.0)
+    assert claim_state.phase is LOST
+
+
+def test_no_renewal_overtakes_the_enter_of_a_waiter_that_enters_anew() -> None:
+    claim_state = ClaimState(LOCK, Claim("id", 1, 15.0), Box(), renews=True, max_hold_s=None)
+    claim_state.sent(0.0, str)
+    claim_state.replied(0.0, ClaimStatus(State.WAITING, 7), 0.0, 1 / 3, -1.0, is_own=True)
+    claim_state.gone(6.0)
+    claim_state.sent(6.0, lambda: "new")
+    assert claim_state.time_passed(6.0) == ()

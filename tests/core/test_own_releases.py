@@ -303,3 +303,68 @@ def test_aclose_cancels_the_blocks_of_other_tasks_and_lets_their_callbacks_finis
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(holdfast.sync.last_release, "TELL_S", 60.0)
         asyncio.run(main())
+
+
+def test_a_release_that_was_cancelled_before_it_began_can_be_repeated() -> None:
+    async def scenario(hf: Any) -> None:
+        lock = hf.lock("x")
+        lease = await lock.acquire()
+        (task := asyncio.ensure_future(lock.release())).cancel()
+        await asyncio.wait([task])
+        assert lease.is_held
+        await lock.release()
+        assert lease.state == "RELEASED"
+
+    Api("aio").run(scenario)
+
+
+def test_a_second_release_does_not_free_the_lease_that_an_ended_thread_has_handed_on(hf: Any) -> None:
+    lock = hf.lock("x")
+    lock.acquire()
+    lock.release()
+    with ThreadPoolExecutor(1) as pool:
+        lease = pool.submit(lock.acquire).result()
+    with pytest.raises(Misuse, match="does not hold"):
+        lock.release()
+    assert lease.is_held
+
+
+def test_the_lock_of_a_dropped_asynchronous_generator_is_waited_for() -> None:
+    async def scenario(hf: Any) -> None:
+        async def rows() -> Any:
+            async with hf.lock("x"):
+                yield 1
+                yield 2
+
+        async for _ in rows():
+            break
+        async with hf.lock("x") as lease:
+            assert lease.is_held
+
+    Api("aio").run(scenario)
+
+
+def test_a_wait_for_oneself_is_refused_through_an_asynchronous_context_manager() -> None:
+    async def scenario(hf: Any) -> None:
+        @contextlib.asynccontextmanager
+        async def locked() -> Any:
+            async with hf.lock("x"):
+                yield
+
+        async with locked():
+            with pytest.raises(Misuse, match="wait for itself"):
+                await hf.lock("x").acquire(timeout_s=1)
+
+    Api("aio").run(scenario)
+
+
+def test_generators_inside_the_block_of_a_reentrant_lock_all_get_in(hf: Any) -> None:
+    lock = hf.lock("x", reentrant=True, timeout_s=1)
+
+    def rows() -> Iterator[int]:
+        with lock:
+            yield from (1, 2)
+
+    with lock:
+        assert list(zip(rows(), rows(), strict=True)) == [(1, 1), (2, 2)]
+    assert is_free(hf)

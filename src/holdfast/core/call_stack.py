@@ -14,7 +14,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR, currentframe, getattr_static
-from types import CodeType, FrameType, GeneratorType
+from types import AsyncGeneratorType, CodeType, FrameType, GeneratorType
 from typing import Any, cast
 
 from .._util.thread_queue import is_background
@@ -69,7 +69,17 @@ def is_in_job() -> bool:
 
 def is_suspended(exit_call: object) -> bool:
     """Return whether the block that ``exit_call`` will end is in a generator that stands still. This is slow."""
-    return any(type(one) is GeneratorType and not one.gi_running for one in gc.get_referrers(exit_call))
+    return any(map(_stands_still, gc.get_referrers(exit_call)))
+
+
+def _stands_still(one: Any) -> bool:
+    if type(one) is AsyncGeneratorType and not one.ag_running:
+        # That of an asynccontextmanager is a block around its caller. asyncio itself finishes one that was dropped.
+        users: list[Any] = gc.get_referrers(one)
+        return not any(
+            (user if type(user) is dict else getattr(user, "__dict__", {})).get("gen") is one for user in users
+        )
+    return type(one) is GeneratorType and not one.gi_running
 
 
 def was_called(function: Callable[..., Any], argument: object) -> bool:

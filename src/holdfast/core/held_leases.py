@@ -7,6 +7,7 @@ A lease belongs to whoever has it, so these records prove little. They serve thr
 from __future__ import annotations
 
 import contextlib
+import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -105,6 +106,8 @@ class HeldLeases:
         """By `LockSpec.key` and by who has acquired them, the oldest first."""
         self._movable: dict[Acquisition, None] = {}  # see `Origin.may_move`
         self._lost, self._released = deque[Acquisition](), deque[Acquisition]()
+        self._settled: deque[tuple[str, Strand, Callable[[], Any]]] = deque(maxlen=REMEMBERED)
+        """The last calls of `Lock.release`: the key, who had acquired it, and a weak reference to the lease."""
 
     def after_fork(self) -> None:
         self._mutex = self._new_mutex()  # another thread may have had the old one
@@ -222,17 +225,20 @@ class HeldLeases:
         """
         forks.check()
         while True:
-            meant = self._meant(key, name)
+            if not isinstance(meant := self._meant(key, name), Acquisition):
+                return meant
             lease, meant.is_given_back = meant.lease, True
             if meant.is_entry or self._remove(meant):
                 break
         if lease is None and meant.loss:
             raise LeaseLost(meant.loss)
         if not meant.is_entry and hasattr(lease, "_claim_state"):
+            self._settled.append((key, meant.strand, weakref.ref(lease)))
             self.remember(meant, lease)  # so that a release which never runs leaves the lease to the collector
         return lease
 
-    def _meant(self, key: str, name: str) -> Acquisition:
+    def _meant(self, key: str, name: str) -> Any:
+        """Return the acquisition that is meant, or the lease of one whose release was settled and has never run."""
         strand = self.strand()
         own = [one for one in self._of(key, strand) if not one.is_given_back]
         owed = [one for one in own if one.awaits_release]
@@ -242,6 +248,10 @@ class HeldLeases:
         # It may have let another task await its `acquire()`. Or else this is its second release, which does nothing.
         if mine := [one for one in owed if one.asker is strand and one.strand.has_ended()] or [*filter(work.owns, own)]:
             return mine[-1]
+        if earlier := [lease for its, who, lease in [*self._settled] if its == key and who is strand]:
+            if (lease := earlier[-1]()) is not None and lease.is_held:
+                return lease
+            owed = []  # this may be its second release, which must not free another's
         # The caller has acquired none. So it must be clear that it can mean only one, and nobody may be using that.
         others = [one for one in owed if not one.is_in_statement and not one.is_passed_on]
         here = (strand, strand.thread) if self._blocks else ()
@@ -292,9 +302,11 @@ class HeldLeases:
 
     def callers(self, key: str) -> Any:
         """Return the held lease of the running work, which a reentrant lock may share, or None."""
-        for one in reversed(self._near(key)):
-            # Only the innermost holder lets more work in. So of the tasks of a thread, one is inside at a time.
-            if one.is_held and one.shares[-1:] == [one.share] and not one.is_passed_on and self._is_callers(one):
+        near = [one for one in self._near(key) if one.is_held and not one.is_passed_on]
+        for one in reversed(near):
+            # Only the innermost holder's thread or task gets in. So of the tasks of a thread, one is inside at a time.
+            same = (other for other in reversed(near) if other.shares is one.shares and other.strand is one.strand)
+            if one.shares[-1:] == [one.share] and any(map(self._is_callers, same)):
                 return one.lease
         return None
 
@@ -322,9 +334,9 @@ class HeldLeases:
         return [*{id(one.shares): one for one in stuck}.values()]
 
     def may_have_moved(self, stuck: list[Acquisition]) -> bool:
-        """Return whether a block is in a generator that an earlier job has left to another thread. This is slow."""
+        """Return whether a block is in a generator that another thread or task may finish. This is slow."""
         calls = [one.block.exit_call() for one in stuck if one.block and one.block.exit_call]
-        return self._blocks and call_stack.is_in_job() and any(map(call_stack.is_suspended, calls))
+        return (not self._blocks or call_stack.is_in_job()) and any(map(call_stack.is_suspended, calls))
 
 
 def _encloses_caller(one: Acquisition) -> bool:
