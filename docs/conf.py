@@ -22,7 +22,7 @@ PARTS = {
         *("docs/connecting", "docs/redis", "docs/postgres", "docs/etcd-zookeeper", "docs/sqlite"),
         *("docs/document-stores", "docs/doctor", "docs/least-privilege", "docs/observing", "docs/key-value-servers"),
     ],
-    "Code": ["docs/integrations/*", "docs/hosts", "docs/errors", "docs/testing", "docs/migrating"],
+    "Code": ["docs/integrations/*", "docs/hosts", "docs/errors", "docs/testing", "docs/migrating", "docs/moving"],
     "Reference": ["docs/reference/*"],
     "Measured": ["docs/measured/*"],
     "中文": ["README.zh", "docs/zh/*"],

@@ -156,7 +156,7 @@ def test_a_leader_that_stops_when_unsure_is_none_from_the_first_renewal_that_fai
 
     async def scenario(hf: Any) -> None:
         lost: list[float] = []
-        leadership = await go(hf.election("e").campaign(b"p"))
+        leadership = await go(hf.election("e", on_unsure="stop").campaign(b"p"))
         leadership.on_lost(lambda: lost.append(hf.clock.now()))
         began = hf.clock.now()
         hf.engine.unavailable()
@@ -185,7 +185,7 @@ def test_a_leader_that_stops_when_unsure_is_none_from_the_first_renewal_that_fai
 
 def test_a_leader_stops_though_the_renewal_after_the_one_that_failed_would_have_succeeded(api: Api) -> None:
     async def scenario(hf: Any) -> None:
-        leadership = await go(hf.election("e").campaign())
+        leadership = await go(hf.election("e", on_unsure="stop").campaign())
         status_by(hf, "next")
         hf.engine.unavailable(op="renew", times=1)
         await go(hf.clock.advance(6))
@@ -353,4 +353,4 @@ def test_a_leadership_that_ends_while_the_hooks_hear_of_it_is_not_returned() -> 
             hf.session.renewer.handle_failure(claim_state, "no reply", again_at=0.0, sent=None)
 
     with holdfast.connect("memory://", hooks=[fail_a_renewal]) as hf, pytest.raises(LeaseLost, match="no reply"):
-        hf.election("e").campaign()
+        hf.election("e", on_unsure="stop").campaign()

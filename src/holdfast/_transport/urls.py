@@ -65,6 +65,15 @@ def parse_options(query: str, *, may_be_empty: bool = True) -> dict[str, str]:
     return options
 
 
+def split_options(url: str, names: Collection[str]) -> tuple[str, dict[str, str]]:
+    """Return ``url`` without the options ``names``, and those of them that it has."""
+    address, _, query = url.partition("?")
+    if not (own := [pair for pair in query.split("&") if pair.partition("=")[0] in names]):
+        return url, {}
+    rest = "&".join(pair for pair in query.split("&") if pair not in own)
+    return SecretUrl(f"{address}?{rest}" if rest else address), parse_options("&".join(own))
+
+
 class StoreUrl:
     """The percent-decoded parts of ``scheme://user:password@server/path?options``, the URL of a document store.
 

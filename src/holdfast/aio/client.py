@@ -165,16 +165,19 @@ class Client(AsyncClientBase):
         """
         return Group(self, groups.group_turnstile(self.capabilities, name))
 
-    def election(self, name: str, ttl_s: float | None = None, on_unsure: OnUnsure = "stop") -> Election:
+    def election(
+        self, name: str, ttl_s: float | None = None, on_unsure: OnUnsure | None = None, *, stop_s: float | None = None
+    ) -> Election:
         """Return the leader election called ``name``, in which one of many processes leads at a time.
 
         A leader that dies is replaced when its lease expires: after ``ttl_s`` seconds, or later on etcd and ZooKeeper.
         The default is 15, or follows from ZooKeeper's session timeout.
 
-        ``on_unsure`` says what happens if the leader fails to renew its lease. With the default, ``"stop"``, it stops
-        being the leader at once. With ``"keep_until_deadline"``, it keeps trying until the lease expires.
+        A leader that fails to renew its lease keeps trying until only ``stop_s`` is left, the time that its work needs
+        to stop: an eighth of ``ttl_s`` by default. With ``on_unsure="stop"``, it stops being the leader at the first
+        failure instead, and with ``"keep_until_deadline"`` only when the lease expires.
         """
-        return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure))
+        return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure, stop_s))
 
     def partitions(self, name: str, count: int, ttl_s: float | None = None) -> Partitions:
         """Return an object through which processes divide some work, such as reading the ``count`` shards of a queue.
@@ -250,7 +253,7 @@ def connect(
     *,
     namespace: str = "",
     scope: Scope | None = None,
-    patience_s: float = 5.0,
+    patience_s: float | None = None,
     hooks: Sequence[Hook] = (),
     owner: str | None = None,
     renewer: RenewerKind = "here",
@@ -264,7 +267,8 @@ def connect(
     - ``namespace``: only clients with the same namespace share locks, cells and everything else.
     - ``scope``: how widely locks must be shared: within one ``process``, one ``machine``, or a ``fleet`` of machines.
       `Unsupported` is raised if the engine cannot share them that widely.
-    - ``patience_s``: for how many seconds a call tries to reach the engine before it raises `Unavailable`.
+    - ``patience_s``: for how many seconds a call tries to reach the engine before it raises `Unavailable`. By
+      default that is 5, or the call's whole ``timeout_s`` once the engine has answered this client.
     - ``hooks``: functions that are called with an `Event` at each step in a lease's life, for logs, metrics and traces.
     - ``owner``: the name of this client in ``holdfast status`` and in lists of group members; ``host:pid`` by default.
     - ``renewer``: if set to ``process``, a helper process also renews the client's leases, so that they survive calls
@@ -280,7 +284,7 @@ def connect(
         target_or_default(target),
         namespace=namespace,
         scope=scope,
-        patience_s=patience_s,
+        **({} if patience_s is None else {"patience_s": patience_s}),  # earlier releases refuse None in a pickle
         hooks=tuple(hooks),
         owner=owner,
         renewer=renewer,

@@ -109,6 +109,7 @@ class Lock(Acquired[Lease]):
         spec = self._spec
         new = session.held_leases.push(spec.key, lease, block, block and self, traced=spec.reentrant)
         new.asker = asker or new.strand
+        session.renewer.resume()  # asyncio only
         if block is not None and spec.cancel_on_lost:  # asyncio only
             lease._cancel_task_on_lost()
         return lease

@@ -23,6 +23,9 @@ DRIFT_SHARE = 0.01
 DRIFT_FLOOR_S = 0.002
 """The fixed part of the margin for the drift of clocks. With `DRIFT_SHARE`, it is at most a fifth of the TTL."""
 
+LEADERS_SHARE = 1 / 8
+"""A leader renews after this share of its TTL, so that most of the lease is left whenever an outage begins."""
+
 
 class Phase(StrEnum):
     """Where a claim is in its life. From RELEASING on it has ended, and nobody may rely on it again."""
@@ -159,14 +162,16 @@ class ClaimState(Listeners):
     """All that the client knows about one of its claims. Times are in seconds on the client's clock.
 
     ``mutex`` keeps the steps of several threads apart. ``expires`` says whether the engine drops the claim when it
-    is not renewed, and does not keep it for as long as the client's connection or its other claims.
+    is not renewed, and does not keep it for as long as the client's connection or its other claims. ``guards`` is False
+    for a claim that lets no new work begin, such as a record. A leader has ``stop_s``: its lease is over so much sooner
+    here than in the engine, and is renewed more often.
     """
 
     __slots__ = (
         "_checked_at", "_engine", "_expires", "_mutex", "_ran_out", "admitted_at", "check_at", "claim", "deadline",
-        "due", "ends_when_unsure", "first_sent", "helper_deadline", "hold_until", "is_extended", "leave_at",
-        "leave_until", "max_hold_s", "openings", "phase", "release_at", "renewing", "renews", "ticket", "token",
-        "trouble", "turnstile", "under_way", "unknown", "waited", "wanted", "why",
+        "due", "ends_when_unsure", "first_sent", "guards", "helper_deadline", "hold_until", "is_extended", "leave_at",
+        "leave_until", "max_hold_s", "openings", "phase", "release_at", "renewing", "renews", "stop_s", "ticket",
+        "token", "trouble", "turnstile", "under_way", "unknown", "waited", "wanted", "why",
     )  # fmt: skip
 
     def __init__(
@@ -178,6 +183,8 @@ class ClaimState(Listeners):
         renews: bool,
         max_hold_s: float | None,
         ends_when_unsure: bool = False,
+        guards: bool = True,
+        stop_s: float | None = None,
         engine: str = "the engine",
         expires: bool = True,
         mutex: AbstractContextManager[object] = _ALONE,
@@ -185,6 +192,7 @@ class ClaimState(Listeners):
         super().__init__(mailbox)
         self.turnstile, self.claim, self.renews, self.max_hold_s = turnstile, claim, renews, max_hold_s
         self.ends_when_unsure, self._engine, self._expires, self._mutex = ends_when_unsure, engine, expires, mutex
+        self.guards, self.stop_s = guards, stop_s
         self.phase = NEW
         self.why = self.trouble = ""  # why it has ended, and why the last renewal failed
 
@@ -238,6 +246,10 @@ class ClaimState(Listeners):
         """Whether the lease is renewed until ``hold_until``. With ``renew=False`` it is only once it was extended."""
         return self.renews or self.is_extended
 
+    def deadline_from(self, sent: float) -> float:
+        """Return until when the reply to a request that was ``sent`` then may be relied on."""
+        return sent + trusted_s(self.claim.ttl_s) - (self.stop_s or 0.0)
+
     def is_over(self, now: float) -> bool:
         """Return whether the lease has expired, was refuted to the second renewer, or has outlived its ticket."""
         forks.check()
@@ -246,7 +258,7 @@ class ClaimState(Listeners):
             if until == REFUTED:
                 return True
             if now >= self.deadline:
-                self.deadline = max(self.deadline, until)
+                self.deadline = max(self.deadline, until - (self.stop_s or 0.0))
         if now >= self.deadline or (self.ticket is not None and self.ticket.is_over(now)):
             # A holder may have been told so now. A late reply must not bring its lease back.
             self._ran_out = self.admitted
@@ -300,6 +312,10 @@ class ClaimState(Listeners):
                 self.leave_until, self.under_way = until, None
         return effects
 
+    def _stopped_at(self, now: float) -> float:
+        """Return when an ended claim may be left. A leader whose lease has run out gets all of its ``stop_s``."""
+        return max(now, self.deadline + self.stop_s) if self.stop_s and self.admitted and now >= self.deadline else now
+
     def _kept_until(self, now: float) -> float:
         if not self._expires:
             return NEVER_S
@@ -347,8 +363,10 @@ class ClaimState(Listeners):
             self.first_sent = sent
         self.token = status.token or self.token  # a late WAITING has none
         # The lease counts from the request. The engine cannot have begun to count sooner, but the reply may be old.
-        self.deadline = sent + trusted_s(self.claim.ttl_s)
+        self.deadline = self.deadline_from(sent)
         self.waited |= waits
+        if self.stop_s is not None and not waits:
+            renew_share = LEADERS_SHARE
         self.due = sent + self.claim.ttl_s * renew_share if waits or self.is_renewed else NEVER_S
         self.check_at = sent + max(status.check_in_s, 0.004) + 0.001 if waits else NEVER_S
         if waits and sent < max(missed_at, self._checked_at):  # the reply may be outdated
@@ -357,7 +375,7 @@ class ClaimState(Listeners):
 
     def _revived(self, event: Event, sent: float, now: float, why: str = "") -> Effects:
         """A request has crossed the claim's end, which would now block others until it expires."""
-        if effects := self._end(event, why, now, leave_at=now):
+        if effects := self._end(event, why, now, leave_at=self._stopped_at(now)):
             self.first_sent, self.leave_until = sent, max(self.leave_until, sent + self.claim.ttl_s)
         return effects
 
@@ -380,7 +398,7 @@ class ClaimState(Listeners):
         """A renewal that was ``sent`` then got no reply, or else the connection broke."""
         if sent is not None and not self.ended:
             self.unknown = True  # it may still reach the engine, even after a release
-            if sent + trusted_s(self.claim.ttl_s) < self.deadline < NEVER_S:
+            if self.deadline_from(sent) < self.deadline < NEVER_S:
                 return ()  # a later renewal has succeeded meanwhile
             if not self.is_renewed and sent <= self.admitted_at < NEVER_S:
                 return ()  # it was renewed only for as long as it waited
@@ -470,7 +488,7 @@ class ClaimState(Listeners):
             return self._step(Event.EXPIRED)
         # An attached lease whose ticket has ended may be another process's by now.
         must_leave = not self._expires and self.ticket is None
-        return self._end(Event.EXPIRED, why, now, leave_at=now if must_leave else NEVER_S)
+        return self._end(Event.EXPIRED, why, now, leave_at=self._stopped_at(now) if must_leave else NEVER_S)
 
     # -- The application
 
@@ -550,7 +568,7 @@ class ClaimState(Listeners):
 
     def resume(self, token: int, openings: int, unknown: bool) -> None:
         """The claim goes on from what the process that detached it knew."""
-        self.token, self.openings, self.unknown = token, openings, unknown
+        self.token, self.openings, self.unknown, self.guards = token, openings, unknown, False
 
     def depend_on(self, ticket: ClaimState) -> None:
         self.ticket = ticket

@@ -25,10 +25,13 @@ from .hand_over_requests import should_step_aside
 from .leadership_record import RESIGNED, LeadershipRecord, first_record
 from .locks import lease as leases
 from .locks.lease import LeaseBase
-from .locks.options import QUEUE, check_payload, deadline, ttl_of
+from .locks.options import QUEUE, check_payload, deadline, is_number, ttl_of
 from .session import Session
 
 OnUnsure = Literal["stop", "keep_until_deadline"]
+
+STOP_SHARE = 1 / 8
+"""The default of ``stop_s``, as a share of the TTL."""
 
 NOTED_CHARACTERS = 200
 """A longer note of a leader is cut."""
@@ -40,7 +43,8 @@ class ElectionRules:
 
     turnstile: Turnstile
     ttl_s: float
-    on_unsure: OnUnsure
+    on_unsure: OnUnsure | None
+    stop_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,12 +95,17 @@ def election_turnstile(engine: Capabilities, name: str) -> Turnstile:
     return Turnstile("election", check_name(name), 1, announces=engine.groups)
 
 
-def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUnsure) -> ElectionRules:
+def rules(
+    engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUnsure | None, stop_s: float | None = None
+) -> ElectionRules:
     """Check an election's settings. Raises `Misuse` for a bad one, and `Unsupported` if the engine has no cells."""
     cells.check_cell(engine, name)
-    if on_unsure not in get_args(OnUnsure):
+    if on_unsure not in (None, *get_args(OnUnsure)):
         raise Misuse(f"on_unsure must be 'stop' or 'keep_until_deadline', not {shown(on_unsure)}")
-    return ElectionRules(election_turnstile(engine, name), ttl_of(engine, ttl_s), on_unsure)
+    ttl_s = ttl_of(engine, ttl_s)
+    if stop_s is not None and (on_unsure or not (is_number(stop_s) and 0 <= stop_s <= ttl_s / 2)):
+        raise Misuse(f"stop_s must be from 0 to half of ttl_s={ttl_s:g}, and without on_unsure, not {shown(stop_s)}")
+    return ElectionRules(election_turnstile(engine, name), ttl_s, on_unsure, stop_s)
 
 
 class _AnotherIsNamed(HoldfastError):
@@ -197,8 +206,13 @@ class Candidacy:
 def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimState:
     """Return the state of a new candidate's claim. Nothing is sent yet."""
     check_payload(payload)
-    stops = rules.on_unsure == "stop"
-    return session.new_claim_state(rules.turnstile, 1, rules.ttl_s, payload=payload, ends_when_unsure=stops)
+    # Where a lease ends with its connection, another candidate may lead as soon as this one is unsure.
+    stops = rules.on_unsure == "stop" or (rules.on_unsure is None and session.engine.capabilities.tied)
+    stop_s = rules.ttl_s * STOP_SHARE if rules.stop_s is None else rules.stop_s
+    return session.new_claim_state(
+        rules.turnstile, 1, rules.ttl_s, payload=payload, ends_when_unsure=stops,
+        stop_s=None if stops or rules.on_unsure else stop_s,
+    )  # fmt: skip
 
 
 async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> bool:
@@ -212,6 +226,8 @@ async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, t
         return False
     if claim_state.ended == "lost":  # a renewal can fail while the hooks are told of the election
         raise LeaseLost(lost_message(claim_state))
+    if claim_state.waited and claim_state.stop_s is not None:  # as a candidate, it was renewed less often
+        session.renewer.hurry(claim_state, session.runtime.now())
     return True
 
 

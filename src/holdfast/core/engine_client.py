@@ -12,9 +12,11 @@ from .. import model
 from .._runtime.interface import Mailbox, Runtime
 from .._util import forks
 from .._util.interruptions import raise_interruption
+from ..continuity import Continuity
 from ..contract import Engine, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
+from .patience import Patience
 from .renewal.pacer import Pacer
 from .renewal.renewer import Renewer
 
@@ -36,13 +38,14 @@ class OutcomeTracker(Protocol):
 
 
 class EngineClient:
-    """The part of a session that talks to the engine. It retries a failed request for up to ``patience_s``."""
+    """The part of a session that talks to the engine. It retries a failed request as `Patience` says."""
 
-    def __init__(self, engine: Engine, runtime: Runtime, patience_s: float) -> None:
+    def __init__(self, engine: Engine, runtime: Runtime, patience_s: float | None) -> None:
         self.engine = engine
         self.runtime = runtime
-        self.patience_s = patience_s
-        self.renewer = Renewer(engine, runtime, patience_s=patience_s)
+        self.patience = Patience(patience_s, getattr(engine, "continuity", None) or Continuity())
+        self.patience_s = self.patience.seconds
+        self.renewer = Renewer(engine, runtime, self.patience)
         self.renewer.session = weakref.ref(self)
         self.claim_states = self.renewer.claim_states
         self.mutex = runtime.mutex()
@@ -54,7 +57,7 @@ class EngineClient:
             partial(_receive, weakref.ref(self), "deliver"),
             partial(_receive, weakref.ref(self), "resync"),
         )
-        self._first_listens = Pacer(runtime, patience_s, LISTENS_AT_ONCE)
+        self._first_listens = Pacer(runtime, self.patience, LISTENS_AT_ONCE)
         # In a forked child, this says why the parent's leases cannot be used. In any other process it is empty.
         self.abandoned = ""
 
@@ -91,28 +94,29 @@ class EngineClient:
     ) -> T:
         """Call ``attempt(timeout_s)`` until it succeeds, and return the result.
 
-        Raises `Unavailable`, which names ``operation``, after ``patience_s`` or at ``give_up_at``. If any attempt gets
-        no reply, ``tracker`` is told.
+        Raises `Unavailable`, which names ``operation``, when the client's patience ends. If any attempt gets no reply,
+        ``tracker`` is told.
         """
         started = self.runtime.now()
         left_s, attempts = min(self.patience_s, give_up_at - started), 1
-        give_up_at = min(started + self.patience_s, give_up_at)
         while True:
             try:
                 # If the connection is dead, half of the time is left for a retry on a new one.
-                return await attempt(max(left_s / 2, LEAST_TRY_S))
+                result = await attempt(max(left_s / 2, LEAST_TRY_S))
+                self.patience.continuity.is_reached = True
+                return result
             except (OutcomeUnknown, Unavailable) as error:
                 if tracker is not None and isinstance(error, OutcomeUnknown):
                     tracker.unanswered()
                 raise_interruption(error)
                 self.refuse_closed()
-                if (now := self.runtime.now()) >= give_up_at:
+                if (now := self.runtime.now()) >= (until := self.patience.ends_at(started, give_up_at)):
                     tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
                     failed = f"the {operation} request to {self.engine.capabilities.engine} failed"
                     raise Unavailable(f"{failed} (the client {tried}): {error}") from error
-            pause_s = min(1.0, 0.01 * 2**attempts) * (0.5 + self.runtime.random() / 2)
-            await self.runtime.sleep(min(pause_s, give_up_at - now))
-            left_s, attempts = give_up_at - self.runtime.now(), attempts + 1
+            pause_s = min(1.0, 0.01 * 2 ** min(attempts, 7)) * (0.5 + self.runtime.random() / 2)
+            await self.runtime.sleep(min(pause_s, until - now))
+            left_s, attempts = min(self.patience_s, until - self.runtime.now()), attempts + 1
 
     async def call_many(self, requests: Sequence[Request[T]], give_up_at: float = NEVER_S) -> list[T]:
         """Send requests in batches, and return the replies in order. A failed one is retried alone, and may raise."""
@@ -197,12 +201,14 @@ class EngineClient:
                 renewer.carry_out(claim_state, claim_state.is_wanted())
             elif signal.kind == model.UNSURE:
                 renewer.handle_failure(claim_state, "the connection broke", again_at=now(), sent=None)
-            elif signal.kind == model.CHECK:
+            elif signal.kind == model.CHECK or (signal.kind == model.ADMITTED and renewer.doubt_s(claim_state)):
                 renewer.carry_out(claim_state, claim_state.check(now()))
             elif signal.kind == model.GONE:
                 renewer.carry_out(claim_state, claim_state.gone(now()))
             else:
-                claim_state.mailbox.post(signal)
+                claim_state.mailbox.post(
+                    signal if renewer.continuity.signals_admit else Signal(model.NUDGE, signal.key)
+                )
 
     def resync(self) -> None:
         """Make all waiting claims and all watchers ask again, since signals may have been lost."""

@@ -203,7 +203,7 @@ def _turnstile(name: str) -> Turnstile:
 
 
 def _new_mark(session: Session, name: str, keep_s: float, payload: bytes = b"") -> ClaimState:
-    mark = session.new_claim_state(_turnstile(name), 1, keep_s, renews=False, payload=payload)
+    mark = session.new_claim_state(_turnstile(name), 1, keep_s, renews=False, payload=payload, guards=False)
     mark.life = None  # for hooks, it is no lock
     return mark
 

@@ -56,7 +56,7 @@ def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimi
 
 
 def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
-    return session.new_claim_state(rules.turnstile, 1, rules.per_s, renews=False)
+    return session.new_claim_state(rules.turnstile, 1, rules.per_s, renews=False, guards=False)
 
 
 async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None) -> None:

@@ -17,7 +17,7 @@ from ..contract import Engine
 from ..errors import HoldfastError, LeaseLost, OutcomeUnknown, Unavailable
 from ..hooks.event import Hook, LeaseLife
 from ..model import NEVER_S, Claim, ClaimStatus, State, Turnstile
-from .claim_state import RELEASING, ClaimState, lost_message, trusted_s
+from .claim_state import RELEASING, ClaimState, lost_message
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases
 from .own_waits import OwnWaits
@@ -39,7 +39,7 @@ class Session(EngineClient):
     """What the client has set to close this session if it is collected. It keeps the renewer and the link alive."""
 
     def __init__(
-        self, engine: Engine, runtime: Runtime, *, patience_s: float, owner: str, hooks: tuple[Hook, ...] = ()
+        self, engine: Engine, runtime: Runtime, *, patience_s: float | None, owner: str, hooks: tuple[Hook, ...] = ()
     ) -> None:
         super().__init__(engine, runtime, patience_s)
         self.owner = owner
@@ -70,6 +70,8 @@ class Session(EngineClient):
         mailbox: Mailbox | None = None,
         *,
         ends_when_unsure: bool = False,
+        guards: bool = True,
+        stop_s: float | None = None,
         claim: Claim | None = None,
     ) -> ClaimState:
         """Return the state of a new claim, or of the existing ``claim``. Nothing is sent yet."""
@@ -82,6 +84,8 @@ class Session(EngineClient):
             renews=renews,
             max_hold_s=max_hold_s,
             ends_when_unsure=ends_when_unsure,
+            guards=guards and weight > 0,
+            stop_s=stop_s,
             engine=engine.engine,
             expires=self._claims_expire and not is_anchored,
             mutex=self._steps_mutex,
@@ -103,7 +107,10 @@ class Session(EngineClient):
         return f"{self.runtime.inbox}.{next(self.numbers):x}"
 
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
-        """Send a claim, and return its status. Raises `Unavailable` if the engine does not answer."""
+        """Send a claim, and return its status. Raises `Unavailable` if the engine does not answer.
+
+        Even with ``nowait`` the status is WAITING while an admission is in doubt. The caller then has to withdraw.
+        """
         forks.check()
         runtime, renewer = self.runtime, self.renewer
         if renewer.closing or (self._listens_first and not self.listening):
@@ -167,7 +174,7 @@ class Session(EngineClient):
         self, claim_state: ClaimState, sent: float, status: ClaimStatus, nowait: bool, give_up_at: float, renews: bool
     ) -> ClaimStatus:
         if status.state is State.ADMITTED or status.state is State.WAITING:
-            self._record(claim_state, sent, status)
+            status = self._record(claim_state, sent, status)
             if renews or claim_state.deadline - self.runtime.now() < claim_state.claim.ttl_s / 3:
                 return await self.renew_one(claim_state, give_up_at)
             return status
@@ -225,20 +232,21 @@ class Session(EngineClient):
             # Each attempt renews the claim anew, so the lease counts from the one that is answered.
             sent = self.runtime.now()
             status = (await self.runtime.call(request, timeout_s))[claim.id]
-            if status.state is State.ADMITTED and self.runtime.now() >= sent + trusted_s(claim.ttl_s):
+            if status.state is State.ADMITTED and self.runtime.now() >= claim_state.deadline_from(sent):
                 raise OutcomeUnknown(f"the reply took longer than the lease of {claim.ttl_s:g} s; raise ttl_s")
             return sent, status
 
         sent, status = await self.retry(request.op, attempt, give_up_at)
-        self._record(claim_state, sent, status)
+        status = self._record(claim_state, sent, status)
         return ClaimStatus(State.GONE) if claim_state.ended else status
 
-    def _record(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
-        self.renewer.handle_reply(claim_state, status, sent, is_own=True)
+    def _record(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> ClaimStatus:
+        status = self.renewer.handle_reply(claim_state, status, sent, is_own=True)
         if self.renewer.closing:  # the client was closed during the request, so the caller has to withdraw the claim
             self._refuse()
         if claim_state.life is not None and status.state is State.WAITING:
             claim_state.report("waiting")
+        return status
 
     def stands(self, claim_state: ClaimState) -> bool:
         """Return whether a claim is still being renewed, and has at least a third of its TTL left."""

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import importlib
 import os
+import re
 from typing import Any, cast
 
-from .._transport.urls import resolve_aliases
+from .._transport.urls import resolve_aliases, split_options
 from .._util.messages import get_logger
 from .._util.secret_url import SecretUrl, hide_variables
 from .._util.text_input import decode_text
@@ -145,7 +146,29 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
             f"connect() takes a URL ({KNOWN_URLS}), a Redis client, a KazooClient, a psycopg pool, a function that "
             f"opens psycopg connections, or a DocumentStore such as MongoStore(client), not {type(target).__name__}"
         )
-    target = resolve_aliases(target)
+    url, options = split_options(target, ("recovery_s", "tokens_above"))
+    engine = _engine_at(resolve_aliases(url), namespace)
+    if "recovery_s" in options:
+        recovery_s = float(_number(options, "recovery_s", r"\d{1,7}(\.\d+)?"))
+        if (continuity := getattr(engine, "continuity", None)) is None:
+            raise Unsupported(f"the {engine.capabilities.engine} engine cannot tell its age: leave out recovery_s=")
+        continuity.recovery_s = recovery_s
+    if "tokens_above" in options:
+        from .raised_tokens import RaisedTokens
+
+        # With 18 digits, the sum still fits the signed 64 bits of a fenced column.
+        return cast(Engine, RaisedTokens(engine, int(_number(options, "tokens_above", r"\d{1,18}"))))
+    return engine
+
+
+def _number(options: dict[str, str], name: str, pattern: str) -> str:
+    if not re.fullmatch(pattern, options[name], re.ASCII):
+        raise Misuse(f"the URL option {name}= must be a plain number such as 60, not {shown(options[name])}")
+    return options[name]
+
+
+@hide_variables
+def _engine_at(target: str, namespace: str) -> Engine:
     scheme, mark, rest = target.partition("://")
     if not mark:
         raise Misuse(f"{SecretUrl(target)!r} is not a URL; known kinds of URL: {KNOWN_URLS}")

@@ -35,14 +35,14 @@ class CommonClient(pickling.OneInProcess, ABC):
         self,
         engine: Engine,
         *,
-        patience_s: float = 5.0,
+        patience_s: float | None = None,
         hooks: Sequence[Hook] = (),
         owner: str | None = None,
         helper: Callable[[], RenewalHelper] | None = None,
         again: Callable[[], Any] | None = None,
     ):
         self._engine = engine
-        self._patience_s = check_patience(patience_s)
+        self._patience_s = None if patience_s is None else check_patience(patience_s)
         self._hooks = tuple(hooks)
         self._owner = check_name(owner, "client's owner") if owner else None
         self._helper = helper

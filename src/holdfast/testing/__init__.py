@@ -38,7 +38,7 @@ _MODULE_OF = {
 }
 
 
-def client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> FakeClient:
+def client(*, patience_s: float | None = None, hooks: Sequence[Hook] = ()) -> FakeClient:
     """Return a blocking client for tests. It keeps its locks in memory, and uses a simulated clock.
 
     Call ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean the
@@ -49,7 +49,7 @@ def client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> FakeClient
     return new_client(patience_s, hooks)
 
 
-def aio_client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> AsyncFakeClient:
+def aio_client(*, patience_s: float | None = None, hooks: Sequence[Hook] = ()) -> AsyncFakeClient:
     """Return an asyncio client for tests. It keeps its locks in memory, and uses a simulated clock.
 
     Await ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean

@@ -192,7 +192,9 @@ class AsyncFakeClient(aio.Client):
     Call ``client.clock.advance`` to move time forward, and ``client.engine.unavailable`` to simulate a server outage.
     """
 
-    def __init__(self, engine: ScriptedEngine, clock: AsyncClock, patience_s: float, hooks: Sequence[Hook]) -> None:
+    def __init__(
+        self, engine: ScriptedEngine, clock: AsyncClock, patience_s: float | None, hooks: Sequence[Hook]
+    ) -> None:
         super().__init__(engine, patience_s=patience_s, hooks=hooks)
         self.engine = engine
         self.clock = clock
@@ -223,6 +225,6 @@ class AsyncFakeClient(aio.Client):
         await super().aclose()
 
 
-def new_client(patience_s: float, hooks: Sequence[Hook]) -> AsyncFakeClient:
+def new_client(patience_s: float | None, hooks: Sequence[Hook]) -> AsyncFakeClient:
     clock = AsyncClock()
     return AsyncFakeClient(ScriptedEngine(clock.now), clock, patience_s, hooks)

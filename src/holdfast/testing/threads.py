@@ -315,7 +315,7 @@ class FakeClient(sync.Client):
     ``clock.advance`` lets time pass. ``engine`` is the fake engine, and ``engine.unavailable`` makes it fail.
     """
 
-    def __init__(self, engine: ScriptedEngine, clock: Clock, patience_s: float, hooks: Sequence[Hook]) -> None:
+    def __init__(self, engine: ScriptedEngine, clock: Clock, patience_s: float | None, hooks: Sequence[Hook]) -> None:
         super().__init__(engine, patience_s=patience_s, hooks=hooks)
         self.engine = engine
         self.clock = clock
@@ -346,6 +346,6 @@ class FakeClient(sync.Client):
         super().close()
 
 
-def new_client(patience_s: float, hooks: Sequence[Hook]) -> FakeClient:
+def new_client(patience_s: float | None, hooks: Sequence[Hook]) -> FakeClient:
     clock = Clock()
     return FakeClient(ScriptedEngine(clock.now), clock, patience_s, hooks)

@@ -59,3 +59,21 @@ def test_a_dropped_client_ends_its_tasks() -> None:
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("option", ["sticky", "reentrant"])
+def test_renewals_begin_again_also_with_a_lock_that_needs_no_request(option: str) -> None:
+    async def main() -> None:
+        async with testing.aio_client() as hf:
+            lock = hf.lock("x", **{option: True})
+            first = await lock.acquire()
+            if option == "sticky":
+                await first.release()
+            for task in (tasks := asyncio.all_tasks() - {asyncio.current_task()}):
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            async with lock as lease:
+                await hf.clock.advance(60)
+                assert lease.state == "HELD"
+
+    asyncio.run(main())

@@ -16,7 +16,6 @@ import click
 
 from ..._util.numbers import count
 from ...engines.sqlite.compaction import compact
-from ...engines.sqlite.engine import SqliteEngine
 from ...errors import Misuse
 from ...sync import Client
 from ..jobs.command import JobCommand
@@ -320,8 +319,8 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
     if cmd:
         raise Misuse("--delete deletes the job and runs nothing: leave CMD out")
     items = records.delete_unused()
-    engine = records.client.session.engine
-    if isinstance(engine, SqliteEngine):
+    engine: Any = records.client.session.engine
+    if engine.capabilities.engine == "sqlite":
         compact(engine.path)
     say(f"{records.job}: deleted the job and its {count(items, 'item')}")
 

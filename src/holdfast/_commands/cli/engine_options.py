@@ -21,7 +21,10 @@ NAMESPACE_HELP = (
     "Keep locks and jobs in this namespace, apart from other applications on the same engine.  [default: "
     "HOLDFAST_NAMESPACE, or none]"
 )
-PATIENCE_HELP = "Give up if the engine has not answered a request for TIME.  [default: HOLDFAST_PATIENCE, or 5s]"
+PATIENCE_HELP = (
+    "Give up if the engine has not answered a request for TIME.  [default: HOLDFAST_PATIENCE, or 5s, or all of a "
+    "--timeout once it has answered]"
+)
 TTL_HELP = (
     "Let others take over if this process has not renewed its lease for TIME, such as 90, 90s or 5m.  "
     "[default: 15s; on ZooKeeper, the session timeout]"
@@ -49,13 +52,14 @@ def engine_options(
     @click.option(
         "--patience",
         type=DurationType(most=86400.0, above_zero=True),
-        default=5.0,
         envvar="HOLDFAST_PATIENCE",
         metavar="TIME",
         help=PATIENCE_HELP,
     )
     @functools.wraps(command)
-    def with_client(*args: Any, engine: SecretUrl | None, namespace: str, patience: float, **options: Any) -> Any:
+    def with_client(
+        *args: Any, engine: SecretUrl | None, namespace: str, patience: float | None, **options: Any
+    ) -> Any:
         if options.get("map") is not None:
             # With --node, the command needs no engine.
             return command(*args, client=None, **options)

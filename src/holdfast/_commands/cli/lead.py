@@ -48,11 +48,10 @@ with --once the one of CMD.
 @click.option(
     "--on-unsure",
     type=click.Choice(["stop", "keep"]),
-    default="stop",
-    show_default=True,
     help=(
         "When to stop CMD if the leader's lease cannot be renewed. 'stop': at once. 'keep': as late as "
-        "possible, leaving CMD its --grace time to exit before the lease expires."
+        "possible, leaving CMD its --grace time to exit before the lease expires.  [default: keep; with "
+        "ends_with_connection, stop]"
     ),
 )
 @click.option(
@@ -139,5 +138,7 @@ with --once the one of CMD.
 def command(
     client: Client, name: str, cmd: tuple[str, ...], ttl: float | None, grace: float, state: str | None, **options: Any
 ) -> None:
+    # Where a lease ends with its connection, a leader that is unsure may have a successor already.
+    options["on_unsure"] = options["on_unsure"] or ("stop" if client.capabilities.tied else "keep")
     policy = RestartPolicy(grace_s=grace, **options)
     sys.exit(LeaderRunner(client, name, cmd, policy, say, ttl_s=ttl, state_file=state).run())

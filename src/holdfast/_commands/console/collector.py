@@ -181,7 +181,8 @@ class StatusCollector:
 
     async def _time_lock(self) -> float:
         turnstile = Turnstile("lock", f"holdfast-console/{self._session.owner}", 1)
-        claim_state = self._session.new_claim_state(turnstile, 1, self._engine.capabilities.ttl_s or PROBE_TTL_S)
+        ttl_s = self._engine.capabilities.ttl_s or PROBE_TTL_S
+        claim_state = self._session.new_claim_state(turnstile, 1, ttl_s, guards=False)
         began = self._runtime.now()
         if await leases.try_acquire(self._session, claim_state):
             await self._session.release(claim_state)

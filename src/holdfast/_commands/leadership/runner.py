@@ -51,7 +51,10 @@ class LeaderRunner:
                 "holdfast lead needs a system with POSIX signals, to stop the command if the leader's lease is lost"
             )
         # The command is stopped before the deadline, and the lead must last until it has ended.
-        self._election = client.election(name, ttl_s, on_unsure="keep_until_deadline")
+        is_tied = client.capabilities.tied
+        self._election = (
+            client.election(name, ttl_s, "keep_until_deadline") if is_tied else client.election(name, ttl_s, stop_s=0)
+        )
         self._ttl_s = ttl_of(client.capabilities, ttl_s)
         self._signals = SignalHandler()
         self._state = None if state_file is None else StateFile(state_file, self._ttl_s)

@@ -73,7 +73,7 @@ async def drain(membership: MemberLeaseBase, wait_s: float | None) -> None:
         return
     claim = member.claim
     if not rejoiner.marks:
-        mark = session.new_claim_state(member.turnstile, 1, claim.ttl_s, payload=claim.id.encode())
+        mark = session.new_claim_state(member.turnstile, 1, claim.ttl_s, payload=claim.id.encode(), guards=False)
         await group.join(session, mark)
         rejoiner.marks.append(mark)
         mark.observer = rejoiner

@@ -121,7 +121,7 @@ async def attach(session: Session, detached: Detached) -> None:
     """
     claim_state = detached.claim_state
     turnstile = Turnstile("lock", f"attached:{claim_state.claim.id}", 1)
-    ticket = session.new_claim_state(turnstile, 1, TICKET_TTLS * claim_state.claim.ttl_s)
+    ticket = session.new_claim_state(turnstile, 1, TICKET_TTLS * claim_state.claim.ttl_s, guards=False)
     ticket.life = None
     try:
         await _take_ticket(session, ticket, detached)

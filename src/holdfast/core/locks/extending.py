@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...errors import LeaseLost, Unavailable
-from ..claim_state import ClaimState, lost_message, trusted_s
+from ..claim_state import ClaimState, lost_message
 from ..session import Session
 from .lease import LeaseBase, claim_state_of
 from .options import check_extension
@@ -43,7 +43,7 @@ async def _confirm(session: Session, claim_state: ClaimState, asked_at: float) -
     try:
         while True:
             _refuse_ended(claim_state, runtime.now())
-            if claim_state.deadline >= asked_at + trusted_s(claim_state.claim.ttl_s):
+            if claim_state.deadline >= claim_state.deadline_from(asked_at):
                 return
             session.renewer.hurry(
                 claim_state, runtime.now()

@@ -60,7 +60,7 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
         claim_state.handle = None
         claim_state.report("refused")
         if claim_state.first_sent is not None:
-            # An earlier copy of the request may still be in transit, and be admitted later.
+            # Its admission is in doubt, or an earlier copy of the request is in transit and may be admitted later.
             await session.undo(claim_state, 0.0)
         return False
     session.mark_held(claim_state)
@@ -113,9 +113,9 @@ class _ReadAgain(NamedTuple):
     may_wait: Callable[[], bool]
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
+        if (state := (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state) is State.ADMITTED:
             return
-        if not self.may_wait():
+        if state is State.BUSY and not self.may_wait():
             raise Misuse(
                 f"this thread or task already holds {claim_state.turnstile.address} for reading, and a writer "
                 "is waiting, so acquiring the read lock again would deadlock; create the lock with "

@@ -152,7 +152,7 @@ def _check(engine: Capabilities, kind: str, capacity: int, weight: int, /, **opt
         raise Unsupported(f"the {engine.engine} engine has exclusive locks only, so it cannot provide a {kind}")
     check_ttl(engine, spec.ttl_s)
     check_timeout(spec.timeout_s)
-    if spec.max_hold_s is not None and not (_is_number(spec.max_hold_s) and 0 < spec.max_hold_s < math.inf):
+    if spec.max_hold_s is not None and not (is_number(spec.max_hold_s) and 0 < spec.max_hold_s < math.inf):
         raise Misuse(f"max_hold_s must be above 0 seconds or None, not {shown(spec.max_hold_s)}")
     if spec.on_busy not in ("wait", "skip", "raise"):
         raise Misuse(f"on_busy must be 'wait', 'skip' or 'raise', not {shown(spec.on_busy)}")
@@ -163,7 +163,7 @@ def _check(engine: Capabilities, kind: str, capacity: int, weight: int, /, **opt
     if spec.sticky and kind != "lock":
         raise Misuse(f"the option sticky is for lock() only, not for a {kind}; leave out sticky=True")
     batch_s = spec.batch_s
-    if batch_s is not None and not (spec.sticky and _is_number(batch_s) and 0 <= batch_s < math.inf):
+    if batch_s is not None and not (spec.sticky and is_number(batch_s) and 0 <= batch_s < math.inf):
         raise Misuse(
             f"batch_s={shown(batch_s)} is not allowed: check that the lock has sticky=True, and that batch_s "
             "is a finite number of seconds, 0 or more"
@@ -210,7 +210,7 @@ def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
 
 def check_ttl(engine: Capabilities, ttl_s: float, option: str = "ttl_s") -> None:
     """Raise `Misuse`, which names ``option``, unless ``ttl_s`` is between the engine's minimum and one year."""
-    if not _is_number(ttl_s) or not engine.min_ttl_s <= ttl_s <= 86_400 * 366:
+    if not is_number(ttl_s) or not engine.min_ttl_s <= ttl_s <= 86_400 * 366:
         raise Misuse(
             f"{option} must be {engine.min_ttl_s:g} seconds or more on {engine.engine} (and at most a year), not "
             f"{shown(ttl_s)}"
@@ -219,12 +219,12 @@ def check_ttl(engine: Capabilities, ttl_s: float, option: str = "ttl_s") -> None
 
 def check_timeout(timeout_s: float | None) -> None:
     """Raise `Misuse` unless ``timeout_s`` is None or a number of seconds."""
-    if timeout_s is not None and not (_is_number(timeout_s) and timeout_s >= 0):
+    if timeout_s is not None and not (is_number(timeout_s) and timeout_s >= 0):
         raise Misuse(f"timeout_s must be 0 seconds or more, or None to wait for ever, not {shown(timeout_s)}")
 
 
 def check_extension(seconds: float) -> None:
-    if not (_is_number(seconds) and 0 < seconds < math.inf):
+    if not (is_number(seconds) and 0 < seconds < math.inf):
         raise Misuse(f"extend() takes a finite number of seconds above 0, not {shown(seconds)}")
 
 
@@ -240,7 +240,7 @@ def timeout_until(runtime: Runtime, give_up_at: float) -> float | None:
 
 def check_patience(patience_s: float) -> float:
     """Return ``patience_s``. Raises `Misuse` unless it is a positive, finite number."""
-    if not (_is_number(patience_s) and 0 < patience_s < math.inf):
+    if not (is_number(patience_s) and 0 < patience_s < math.inf):
         raise Misuse(
             f"patience_s must be above 0 seconds and finite, not {shown(patience_s)}; it sets how long a "
             "failed request is retried"
@@ -248,7 +248,7 @@ def check_patience(patience_s: float) -> float:
     return patience_s
 
 
-def _is_number(value: object) -> bool:
+def is_number(value: object) -> bool:
     if isinstance(value, int):
         return not isinstance(value, bool) and abs(value) < 1 << 1000  # a greater number does not fit into a float
     return isinstance(value, float)

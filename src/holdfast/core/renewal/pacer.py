@@ -15,6 +15,7 @@ from typing import TypeVar
 from ... import model
 from ..._runtime.interface import Mailbox, Runtime
 from ...model import NEVER_S, Signal
+from ..patience import Patience
 
 T = TypeVar("T")
 
@@ -48,10 +49,10 @@ class Pacer:
     # Threads share this object without a mutex, which a signal handler could not take. A race can give out a turn too
     # many, and an interrupt can keep one from being given back. Such a turn lapses.
 
-    def __init__(self, runtime: Runtime, patience_s: float, at_once: int | None = None) -> None:
+    def __init__(self, runtime: Runtime, patience: Patience, at_once: int | None = None) -> None:
         self._at_once = at_once or AT_ONCE
         self._runtime = runtime
-        self._patience_s = patience_s
+        self._patience = patience
         self._turns: dict[object, tuple[float, int]] = {}  # when each turn began, and its number
         self._numbers = itertools.count()
         self._answered_number = -1  # the highest number of a turn that was answered
@@ -88,7 +89,7 @@ class Pacer:
                     break
                 silent_since = max(arrived, self._answered_at)
                 limit = give_up_at if self._is_held_back else max(give_up_at, silent_since + TURN_S)
-                limit = min(limit, silent_since + self._patience_s, max(give_up_at, arrived) + TURN_S)
+                limit = self._patience.ends_at(silent_since, min(limit, max(give_up_at, arrived) + TURN_S))
                 if now >= limit:
                     break
                 # The pauses double, so that thousands of callers do not keep the event loop busy with their timers.

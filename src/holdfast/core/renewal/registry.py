@@ -12,6 +12,7 @@ from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal, State
 from ..claim_state import LIVE, LOST, ClaimState, Effect, Effects
 from ..listeners import nudge
+from ..patience import Patience
 from .due import DueRenewals
 from .helper import RenewalHelper
 from .log_lines import ClaimWarnings
@@ -27,9 +28,10 @@ Each client draws its share once. So it renews its leases together, and at other
 class ClaimRegistry(ABC):
     """The claims of one client, by their ids: ``claim_states`` are live, and ``unreleased`` are still to be left."""
 
-    def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
+    def __init__(self, engine: Engine, runtime: Runtime, patience: Patience) -> None:
         self.engine = engine
         self.runtime = runtime
+        self.continuity = patience.continuity
         self.helper: RenewalHelper | None = None
         self.session: Callable[[], object] = object
         """A weak reference to the session, which the renewer's thread must not keep alive."""
@@ -38,8 +40,8 @@ class ClaimRegistry(ABC):
         self.signals_missed_at = -NEVER_S  # signals that were sent before this time may have been missed
         self.closing = False
         self.warnings = ClaimWarnings(runtime.now)
-        self._renewals = DueRenewals(patience_s)
-        self._releases = BackgroundReleases(engine, runtime, patience_s, self.confirm_release, self._call_ended)
+        self._renewals = DueRenewals(patience.seconds)
+        self._releases = BackgroundReleases(engine, runtime, patience.seconds, self.confirm_release, self._call_ended)
         self.unreleased = self._releases.claims
         # An ordered set of the claims that must be scheduled anew.
         self._changed: dict[ClaimState, None] = {}
@@ -58,6 +60,11 @@ class ClaimRegistry(ABC):
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None:
         self._changed.update(dict.fromkeys(claim_states))
         self.wake()
+
+    def resume(self) -> None:
+        """Start the loop again after its task was cancelled, since a lease is used again without a new request."""
+        if self._loop is None and self.claim_states and not self.closing:
+            self._start()
 
     def wake(self) -> None:
         now = self.runtime.now()
@@ -83,17 +90,34 @@ class ClaimRegistry(ABC):
 
     # -- Events that several callers have
 
-    def handle_reply(self, claim_state: ClaimState, status: ClaimStatus, sent: float, *, is_own: bool = False) -> None:
-        """Take in the reply to a request that was ``sent`` then: a renewal, or else the caller's own."""
+    def doubt_s(self, claim_state: ClaimState) -> float:
+        """Return for how long the claim's admission is in doubt, since the engine may have forgotten a holder."""
+        wait_s, why = self.continuity.doubt(claim_state.turnstile, claim_state.claim.ttl_s)
+        if not wait_s or claim_state.admitted or not claim_state.guards:
+            return 0.0
+        self.warn("%s is held back until a lease that the engine may have lost has run out: %s",
+                  claim_state.turnstile.address, why)  # fmt: skip
+        return wait_s
+
+    def handle_reply(
+        self, claim_state: ClaimState, status: ClaimStatus, sent: float, *, is_own: bool = False
+    ) -> ClaimStatus:
+        """Take in the reply to a request that was ``sent`` then: a renewal, or else the caller's own.
+
+        Return what the caller may believe. A claim whose admission is in doubt keeps its place, and counts as WAITING.
+        """
         now = self.runtime.now()
+        if status.state is State.ADMITTED and (wait_s := self.doubt_s(claim_state)):
+            status = ClaimStatus(State.WAITING, status.token, check_in_s=now - sent + wait_s)
         if status.state is State.GONE:
             is_asking = is_own and not claim_state.admitted  # and so needs no signal to enter again
             self.carry_out(claim_state, claim_state.refused(is_gone=True) if is_asking else claim_state.gone(now, sent))
-            return
+            return status
         effects = claim_state.replied(sent, status, now, self.renew_share, self.signals_missed_at, is_own=is_own)
         self.carry_out(claim_state, effects)
         if status.wanted and effects and (status.state is State.ADMITTED or not is_own):
             self.carry_out(claim_state, claim_state.is_wanted())
+        return status
 
     def handle_failure(self, claim_state: ClaimState, error: object, again_at: float, sent: float | None) -> None:
         self.carry_out(claim_state, claim_state.renewal_failed(error, self.runtime.now(), again_at, sent))

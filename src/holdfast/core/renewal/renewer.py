@@ -15,6 +15,7 @@ from ..._util.messages import get_logger
 from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal
 from ..claim_state import END, FILE, LEAVE, LIVE, RENEW, RENEWABLE, ClaimState
+from ..patience import Patience
 from .helper import RenewalHelper
 from .log_lines import some_of
 from .pacer import Pacer
@@ -43,15 +44,15 @@ class Renewer(ClaimRegistry):
     ``behind`` is true while leases close to expiry still wait for their renewal. The client then makes no new claims.
     """
 
-    def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
-        super().__init__(engine, runtime, patience_s=patience_s)
+    def __init__(self, engine: Engine, runtime: Runtime, patience: Patience) -> None:
+        super().__init__(engine, runtime, patience)
         self.behind = False
         self._orphans: deque[tuple[ClaimState | None, Callable[[], object] | None]] = deque()
         self._may_loop = [True]
         self._times = RenewalSchedule()
-        self.enters = Pacer(runtime, patience_s)
+        self.enters = Pacer(runtime, patience)
         # The later requests of waiters, to check a claim or to leave, do not queue behind newcomers.
-        self.follow_ups = Pacer(runtime, patience_s)
+        self.follow_ups = Pacer(runtime, patience)
         self._warn_behind_at = 0.0
         self._may_check_at = -NEVER_S
         self._owes_check = False

@@ -1,0 +1,24 @@
+"""How long a client goes on trying to reach its engine."""
+
+from __future__ import annotations
+
+from ..continuity import Continuity
+from ..model import NEVER_S
+
+PATIENCE_S = 5.0
+
+
+class Patience:
+    """The option ``patience_s``. Unless that was given, a caller's own timeout counts if the fault can pass."""
+
+    def __init__(self, given_s: float | None, continuity: Continuity) -> None:
+        self.seconds = PATIENCE_S if given_s is None else given_s
+        self.continuity = continuity
+        self._is_given = given_s is not None
+
+    def ends_at(self, since: float, give_up_at: float) -> float:
+        """Return when a caller gives up that has had no answer ``since`` then, and whose timeout is ``give_up_at``."""
+        # Until some server has answered, the address may be wrong, and nobody wants to wait a minute to learn that.
+        if self._is_given or give_up_at == NEVER_S or not self.continuity.is_reached:
+            return min(since + self.seconds, give_up_at)
+        return give_up_at

@@ -1,0 +1,63 @@
+"""The URL option ``tokens_above``, which carries fencing tokens over to another engine, or past a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from ..contract import Engine, Request
+from ..model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, ClaimView, Fence, Snapshot, Turnstile
+
+T = TypeVar("T")
+Reply = TypeVar("Reply", ClaimStatus, ClaimView, CellReply)
+
+
+class RaisedTokens:
+    """An engine whose tokens are all higher by ``above``. What it stores stays the same."""
+
+    engine: Engine
+    _above: int
+
+    def __init__(self, engine: Engine, above: int) -> None:
+        vars(self).update(engine=engine, _above=above)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self.engine, name, value)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.engine, name)
+
+    def _token(self, token: int) -> int:
+        return token and token + self._above  # 0 stands for no token
+
+    def _raised(self, reply: Reply) -> Reply:
+        return reply._replace(token=self._token(reply.token))
+
+    def _lowered(self, fence: Fence) -> Fence:
+        return fence._replace(token=fence.token - self._above)
+
+    def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
+        return _then(self.engine.enter(turnstile, claim, nowait), self._raised)
+
+    def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
+        for request in self.engine.renew(items):
+            yield _then(request, lambda statuses: {id: self._raised(one) for id, one in statuses.items()})
+
+    def look(self, turnstile: Turnstile) -> Request[Snapshot]:
+        return _then(self.engine.look(turnstile), lambda one: replace(one, claims=(*map(self._raised, one.claims),)))
+
+    def open(self, cell: str, fence: Fence) -> Request[CellReply]:
+        return _then(self.engine.open(cell, self._lowered(fence)), self._raised)
+
+    def put(
+        self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
+    ) -> Request[CellReply]:
+        return _then(self.engine.put(cell, self._lowered(fence), version, op_id, value, changes), self._raised)
+
+    def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
+        return _then(self.engine.read(cell, keys, with_value), lambda one: replace(one, token=self._token(one.token)))
+
+
+def _then(request: Request[T], change: Callable[[T], T]) -> Request[T]:
+    return replace(request, parse=lambda reply: change(request.parse(reply)))
