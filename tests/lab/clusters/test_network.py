@@ -42,7 +42,7 @@ def test_neither_data_nor_a_close_crosses_a_cut_until_it_heals(
     network: Switchboard, server: socket.socket, is_near: bool
 ) -> None:
     with dial(network, server) as client, server.accept()[0] as accepted:
-        network.cut([1 if is_near else server.getsockname()[1]], lambda: [os.getpid()] * is_near)
+        network.cut([1 if is_near else server.getsockname()[1]], [os.getpid()] * is_near)
         client.sendall(b"late")
         client.close()
         assert is_silent(accepted)
@@ -52,7 +52,7 @@ def test_neither_data_nor_a_close_crosses_a_cut_until_it_heals(
 
 def test_a_client_that_is_cut_off_with_its_server_still_reaches_it(network: Switchboard, server: socket.socket) -> None:
     with dial(network, server) as early, server.accept()[0] as first:
-        network.cut([server.getsockname()[1]], lambda: [os.getpid()])
+        network.cut([server.getsockname()[1]], [os.getpid()])
         with dial(network, server) as late, server.accept()[0] as second:
             early.sendall(b"1")
             late.sendall(b"2")
@@ -60,7 +60,7 @@ def test_a_client_that_is_cut_off_with_its_server_still_reaches_it(network: Swit
 
 
 def test_a_connection_that_was_begun_across_a_cut_never_arrives(network: Switchboard, server: socket.socket) -> None:
-    network.cut([server.getsockname()[1]], list)
+    network.cut([server.getsockname()[1]], [])
     with dial(network, server) as client:
         assert is_silent(server)
         network.heal()

@@ -112,10 +112,6 @@ class Deployment(Generic[S]):
         """Return all ports on which ``server`` listens."""
         return [server.port]
 
-    def pids(self, server: ServerProcess) -> list[int]:
-        """Return the processes of ``server``."""
-        return [server.process.pid] if server.process else []
-
     def retire_former_primaries(self) -> None:
         """End the members that still take themselves for the primary, so that the last read is not theirs."""
 

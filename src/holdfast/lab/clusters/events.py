@@ -88,7 +88,7 @@ def _cut(stage: Stage) -> None:
     def cut(old: ServerProcess) -> None:
         near = servers.beside(old)
         ports = [port for one in near for port in servers.ports(one)]
-        servers.ground.network.cut(ports, lambda: [stage.near_pid, *(pid for one in near for pid in servers.pids(one))])
+        servers.ground.network.cut(ports, [stage.near_pid, *(one.process.pid for one in near if one.process)])
 
     _lose_primary(servers, cut)
     # The far side must outlast the near side's leases, and ZooKeeper's sessions, to be granted their locks.

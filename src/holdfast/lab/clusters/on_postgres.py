@@ -9,7 +9,6 @@ from pathlib import Path
 import psycopg
 from psycopg.pq import ExecStatus
 
-from ..servers import ServerProcess
 from ..servers.postgres import PostgresServer, binary, prepare, template
 from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Deployment, Ground, Write
 
@@ -59,10 +58,6 @@ class PostgresPair(Deployment[PostgresServer]):
 
     def version(self) -> str:
         return str(self._primary.sql("SHOW server_version")[0][0]).split()[0]
-
-    def pids(self, server: ServerProcess) -> list[int]:
-        assert isinstance(server, PostgresServer)
-        return server.family()
 
     def leads(self, member: PostgresServer) -> bool:
         return member is self._primary
