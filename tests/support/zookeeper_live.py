@@ -9,6 +9,7 @@ from kazoo.client import KazooClient
 
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
+from holdfast.model import Turnstile
 from tests.support.observer import Observer
 
 SHORT = "session_timeout_s=4"
@@ -21,6 +22,11 @@ LONG = "session_timeout_s=45"
 def session_of(client: Any) -> Any:
     """Return the session with ZooKeeper of a client, whether blocking or for asyncio."""
     return client.session.runtime.link.session
+
+
+def is_in_doubt(client: Any) -> bool:
+    """Return whether a client has ever found that its engine may have forgotten claims."""
+    return bool(client.session.engine.continuity.doubt(Turnstile("lock", "x", 1), 1e6)[0])
 
 
 def expire(server: ZooKeeperServer, client: Any) -> None:

@@ -241,24 +241,25 @@ def test_a_server_that_closes_the_connection_with_its_first_answer_is_unavailabl
 
 
 def _old_server(listener: socket.socket, release: bytes = b"3.3.25", goes_away: bool = False) -> None:
-    """Answers the first call, the question for its version, as an etcd of that release does."""
+    """Answers the first calls, the questions for its members and its version, as an etcd of that release does."""
 
     def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
         return struct.pack(">I", len(payload))[1:] + struct.pack(">BBI", kind, flags, stream) + payload
 
     connection, _ = listener.accept()
     with connection:
-        connection.recv(65536)
-        time.sleep(0.2 if goes_away else 0.0)  # so that the next call has another limit
-        version = b"\x12\x06" + release
-        message = b"\0" + struct.pack(">I", len(version)) + version
-        connection.sendall(
-            frame(4, 0, 0, b"")
-            + frame(1, 4, 1, b"\x88" + literal(b"content-type", b"application/grpc"))
-            + frame(0, 0, 1, message)
-            + frame(1, 5, 1, literal(b"grpc-status", b"0"))
-            + (frame(7, 0, 0, bytes(8)) if goes_away else b"")
-        )
+        for stream, reply in ((1, b"\x12\x00"), (3, b"\x12\x06" + release)):
+            while frame(1, 4, stream, b"")[3:] not in (received := connection.recv(65536)):
+                if not received:
+                    return
+            time.sleep(0.2 if goes_away else 0.0)  # so that the next call has another limit
+            connection.sendall(
+                (frame(4, 0, 0, b"") if stream == 1 else b"")
+                + frame(1, 4, stream, b"\x88" + literal(b"content-type", b"application/grpc"))
+                + frame(0, 0, stream, b"\0" + struct.pack(">I", len(reply)) + reply)
+                + frame(1, 5, stream, literal(b"grpc-status", b"0"))
+                + (frame(7, 0, 0, bytes(8)) if goes_away else b"")
+            )
         connection.recv(65536)
 
 

@@ -14,11 +14,14 @@ from holdfast.engines.etcd import calls
 from holdfast.engines.etcd.calls import EtcdCalls
 from holdfast.engines.etcd.errors import refused
 from holdfast.engines.etcd.members import ClusterMembers
-from holdfast.engines.etcd.requests import VERSION
+from holdfast.engines.etcd.requests import MEMBERS, VERSION, txn
 from holdfast.engines.etcd.target import target_at
 
 PATIENCE_S = 6_000_000.0
 """So long that no pause of this machine changes the shares of it."""
+
+WRITE = txn([], [])
+HANDSHAKE = {VERSION: "3.5.0", MEMBERS: (1, [True] * 3)}
 
 
 class Connection:
@@ -29,14 +32,14 @@ class Connection:
 
     def __init__(self, members: ClusterMembers, timeout_s: float) -> None:
         self.member, self.closed, self.idle_since = members.current, False, 0.0
-        self.is_reusable = True
+        self.is_reusable, self.cluster = True, None
         self.opened.append(self)
         self.limits_s.append(timeout_s)
         if members.names[self.member].startswith("down"):
             raise Unavailable(f"no connection to {members.names[self.member]}")
 
-    def exchange(self, requests: Sequence[Any], timeout_s: float) -> list[Any]:
-        return ["3.5.0" if request is VERSION else self.member for request in requests]
+    def exchange(self, requests: Sequence[Any], *timeouts_s: float) -> list[Any]:
+        return [HANDSHAKE.get(request, self.member) for request in requests]
 
     def close(self) -> None:
         self.closed = True
@@ -48,12 +51,19 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "EtcdConnection", Connection)
 
 
+def joined(url: str) -> ClusterMembers:
+    """The members of a cluster that the client has joined already."""
+    members = ClusterMembers(target_at(url))
+    members.current, members.cluster.id = 0, 1
+    return members
+
+
 def answer(etcd: Any) -> Any:
-    return etcd.exchange([None], time.monotonic() + PATIENCE_S)[0]
+    return etcd.exchange([WRITE], time.monotonic() + PATIENCE_S)[0]
 
 
 def test_after_a_member_failed_its_idle_connections_are_closed_and_another_member_is_used() -> None:
-    etcd = EtcdCalls(ClusterMembers(target_at("etcd://a,b")))
+    etcd = EtcdCalls(joined("etcd://a,b"))
     assert [answer(etcd), answer(etcd)] == [0, 0]
     etcd.members.failed(0, "a watch broke")
     assert [answer(etcd), answer(etcd)] == [1, 1]
@@ -63,12 +73,12 @@ def test_after_a_member_failed_its_idle_connections_are_closed_and_another_membe
 def test_a_connection_that_was_in_use_when_its_member_failed_is_not_used_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    etcd = EtcdCalls(ClusterMembers(target_at("etcd://a,b")))
+    etcd = EtcdCalls(joined("etcd://a,b"))
     exchange = Connection.exchange
 
-    def interrupted(self: Connection, requests: Sequence[Any], timeout_s: float) -> list[Any]:
+    def interrupted(self: Connection, requests: Sequence[Any], *timeouts_s: float) -> list[Any]:
         etcd.members.failed(0, "a watch broke")
-        return exchange(self, requests, timeout_s)
+        return exchange(self, requests, *timeouts_s)
 
     answer(etcd)
     with monkeypatch.context() as patched:
@@ -79,13 +89,13 @@ def test_a_connection_that_was_in_use_when_its_member_failed_is_not_used_again(
 
 
 def test_connecting_to_each_member_leaves_time_for_the_others() -> None:
-    etcd = EtcdCalls(ClusterMembers(target_at("etcd://down1,down2,c")))
+    etcd = EtcdCalls(joined("etcd://down1,down2,c"))
     assert answer(etcd) == 2
     assert Connection.limits_s == pytest.approx([PATIENCE_S / 3, PATIENCE_S / 2, PATIENCE_S], rel=0.001)
 
 
 def test_an_error_names_all_members_that_failed() -> None:
-    etcd = EtcdCalls(ClusterMembers(target_at("etcd://down1,down2")))
+    etcd = EtcdCalls(joined("etcd://down1,down2"))
     assert str(answer(etcd)) == "no connection to down1:2379; no connection to down2:2379"
 
 
@@ -97,11 +107,11 @@ def refusal(status: int, message: str, wrote: bool = True) -> Any:
 
 
 def answers(monkeypatch: pytest.MonkeyPatch, first: Any) -> None:
-    """Have the first member answer all requests but the one for its version with ``first``."""
+    """Have the first member answer all requests but those of the handshake with ``first``."""
     exchange = Connection.exchange
 
-    def exchanged(self: Connection, requests: Sequence[Any], timeout_s: float) -> list[Any]:
-        replies = exchange(self, requests, timeout_s)
+    def exchanged(self: Connection, requests: Sequence[Any], *timeouts_s: float) -> list[Any]:
+        replies = exchange(self, requests, *timeouts_s)
         return [first if reply == 0 else reply for reply in replies]
 
     monkeypatch.setattr(Connection, "exchange", exchanged)
@@ -121,7 +131,7 @@ def test_a_member_that_cannot_serve_is_passed_over_in_the_same_call(
     status: int, message: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answers(monkeypatch, refusal(status, message))
-    etcd = EtcdCalls(ClusterMembers(target_at("etcd://a,b")))
+    etcd = EtcdCalls(joined("etcd://a,b"))
     assert [answer(etcd), answer(etcd)] == [1, 1]
 
 
@@ -140,7 +150,7 @@ def test_a_write_that_may_have_landed_is_not_repeated_there_and_the_next_goes_el
 ) -> None:
     assert isinstance(refusal(status, message, wrote=False), Unavailable)
     answers(monkeypatch, refusal(status, message))
-    etcd = EtcdCalls(ClusterMembers(target_at("etcd://a,b")))
+    etcd = EtcdCalls(joined("etcd://a,b"))
     assert isinstance(answer(etcd), OutcomeUnknown)
     assert answer(etcd) == 1
 
@@ -148,16 +158,25 @@ def test_a_write_that_may_have_landed_is_not_repeated_there_and_the_next_goes_el
 # -- logins
 
 
+def test_an_election_costs_no_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    answers(monkeypatch, refusal(14, "etcdserver: no leader"))
+    members = joined("etcd://ann:pw@a")
+    members.login = b"kept"
+    etcd = EtcdCalls(members)
+    assert all(isinstance(answer(etcd), Unavailable) for _ in range(9))
+    assert (members.login, len(Connection.opened)) == (b"kept", 1)
+
+
 def test_a_version_that_only_administrators_may_read_is_new_enough(monkeypatch: pytest.MonkeyPatch) -> None:
     exchange = Connection.exchange
 
-    def exchanged(self: Connection, requests: Sequence[Any], timeout_s: float) -> list[Any]:
+    def exchanged(self: Connection, requests: Sequence[Any], *timeouts_s: float) -> list[Any]:
         if requests[0] is VERSION:
             return [refusal(7, "etcdserver: permission denied", wrote=False)]
-        return exchange(self, requests, timeout_s)
+        return exchange(self, requests, *timeouts_s)
 
     monkeypatch.setattr(Connection, "exchange", exchanged)
-    assert answer(EtcdCalls(ClusterMembers(target_at("etcd://a")))) == 0
+    assert answer(EtcdCalls(joined("etcd://a"))) == 0
 
 
 @pytest.mark.parametrize("message", ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"])
@@ -166,10 +185,10 @@ def test_one_thread_logs_in_again_for_all(message: str, monkeypatch: pytest.Monk
     threads = 8
     all_refused, logins = threading.Barrier(threads), []
 
-    def exchanged(self: Connection, requests: Sequence[Any], timeout_s: float) -> list[Any]:
-        if requests[0] is VERSION:
-            return ["3.5.0"]
-        if requests[0] is not None:
+    def exchanged(self: Connection, requests: Sequence[Any], *timeouts_s: float) -> list[Any]:
+        if requests[0] in HANDSHAKE:
+            return [HANDSHAKE[requests[0]]]
+        if requests[0] is not WRITE:
             logins.append(self)
             time.sleep(0.05)  # so that the other threads meet a login that is under way
             return [b"login %d" % len(logins)]
@@ -179,7 +198,7 @@ def test_one_thread_logs_in_again_for_all(message: str, monkeypatch: pytest.Monk
         return ["served"]
 
     monkeypatch.setattr(Connection, "exchange", exchanged)
-    members = ClusterMembers(target_at("etcd://ann:pw@a"))
+    members = joined("etcd://ann:pw@a")
     etcd, served = EtcdCalls(members), []
     members.login = b"login 1"
     logins.append(None)

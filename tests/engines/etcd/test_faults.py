@@ -362,7 +362,7 @@ def test_a_server_that_lost_its_data_knows_no_lease_and_holders_are_told(
     with pytest.raises(LeaseLost):
         lease.release()
     connect(etcd_server.url).lock("x").acquire(timeout_s=20).release()
-    client.lock("x").acquire(timeout_s=20).release()
+    client.lock("x", ttl_s=TTL_S).acquire(timeout_s=20).release()
 
 
 @pytest.mark.quick_on("aio")
@@ -380,7 +380,9 @@ def test_a_revoked_lease_is_lost_with_all_that_hung_on_it_and_the_next_enters_at
     renew_now(client)
     assert [lease.wait_lost(30) for lease in leases] == [True, True]
     waiter.lease.release()
-    client.lock("y", ttl_s=KEPT_S).acquire(timeout_s=20).release()
+    # For all that its client knows, other leases have vanished too.
+    assert client.lock("y", ttl_s=KEPT_S).try_acquire() is None
+    client.lock("y", ttl_s=TTL_S).acquire(timeout_s=20).release()
 
 
 def test_a_full_server_takes_no_new_claims_while_leaving_and_renewing_work(

@@ -220,7 +220,7 @@ def test_a_lease_that_is_over_has_no_time_left() -> None:
     gone = header + number(2, 5) + b"\x18" + varint(2**64 - 1)  # -1, as protocol buffers have it
     alive = header + number(2, 5) + number(3, 9)
     assert (lease_response(gone).ttl_s, lease_response(alive).ttl_s) == (0, 9)
-    assert lease_response(gone).header == (7, 2)
+    assert lease_response(gone).header[:2] == (7, 2)
 
 
 def test_a_watch_that_was_thrown_out_with_its_history_says_so() -> None:

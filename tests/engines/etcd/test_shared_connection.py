@@ -15,12 +15,30 @@ from holdfast.errors import OutcomeUnknown, Unavailable
 
 def test_a_request_on_a_lost_connection_fails_at_once() -> None:
     async def main() -> None:
-        connection = SharedEtcdConnection(Mock(current=0, names=["here"], login=b""))
+        connection = SharedEtcdConnection(Mock(names=["here"], login=b""), 0)
         connection.connection_made(Mock())
         connection.connection_lost(None)  # before a task that waited for the connection has resumed
         exchange = asyncio.create_task(connection.exchange([Mock(path=b"/call", messages=[b""])], 60.0))
         await asyncio.sleep(0)
         assert isinstance(exchange.result()[0], (OutcomeUnknown, Unavailable))
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_alive", [False, True])
+def test_a_silent_member_is_left_early_and_a_slow_one_has_all_the_time(is_alive: bool) -> None:
+    """A login takes etcd so long that a third of a call's time may not be enough."""
+
+    async def main() -> None:
+        connection = SharedEtcdConnection(Mock(names=["here"], login=b""), 0)
+        connection.connection_made(Mock())
+        exchange = asyncio.create_task(connection.exchange([Mock(path=b"/call", messages=[b""])], 600.0, 0.001))
+        await asyncio.sleep(0)
+        if is_alive:
+            connection.data_received(b"\0\0\0\x04\0\0\0\0\0")  # an empty SETTINGS frame
+        await asyncio.wait([exchange], timeout=0.1 if is_alive else 60)
+        assert exchange.done() != is_alive
+        exchange.cancel()
 
     asyncio.run(main())
 

@@ -19,6 +19,7 @@ import pytest
 pytest.importorskip("kazoo")
 
 from holdfast import Unavailable
+from holdfast.continuity import Continuity
 from holdfast.engines.zookeeper import connection as connections
 from holdfast.engines.zookeeper import session as sessions
 from holdfast.engines.zookeeper.async_links import AsyncZooKeeperLink
@@ -37,7 +38,7 @@ from tests.support.apis import go
 
 def test_what_was_half_written_is_completed_once_and_nobody_writes_in_between() -> None:
     ours, theirs = socket.socketpair()
-    connection = new_client(target_at("zookeeper://127.0.0.1"))._connection
+    connection = new_client(target_at("zookeeper://127.0.0.1"), Continuity())._connection
     connection._read_sock, connection._write_sock = socket.socketpair()
     sock: Any = BufferedSocket(ours)
     connection._socket, connection._xid, connection._open = sock, 0, True
@@ -89,7 +90,7 @@ def test_of_replies_that_share_a_tls_record_none_is_overlooked(tmp_path: Path) -
     thread.start()
     with client.wrap_socket(ours, server_hostname="localhost") as sock:
         assert sock.recv(len(b"one reply")) == b"one reply"
-        handler = new_client(target_at("zookeeper://127.0.0.1")).handler
+        handler = new_client(target_at("zookeeper://127.0.0.1"), Continuity()).handler
         assert handler.select([sock], [], [], 0.0)[0] == [sock]
         sock.sendall(b"x")
         thread.join(60)
@@ -111,7 +112,7 @@ class Server:
 
 def test_a_server_that_hangs_up_is_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only if all have done so, the client looks whether they have lost their data."""
-    connection = new_client(target_at("zookeeper://a"))._connection
+    connection = new_client(target_at("zookeeper://a"), Continuity())._connection
     monkeypatch.setattr(
         socket, "getaddrinfo", lambda *args: [(0, 0, 0, "", (ip, 2181)) for ip in ("127.0.0.1", "127.0.0.2")]
     )
@@ -139,7 +140,7 @@ def test_a_server_with_too_many_requests_is_left_for_another(
 ) -> None:
     left: list[Any] = []
     monkeypatch.setattr(sessions, "break_connection", left.append)
-    session = ZooKeeperSession(target_at(f"zookeeper://{hosts}"), "")
+    session = ZooKeeperSession(target_at(f"zookeeper://{hosts}"), "", Continuity())
     session.client = SimpleNamespace(connected=True, hosts=hosts.split(","))
     with pytest.raises(Unavailable):
         session.state.checked(exceptions.ThrottledOpError())
@@ -148,7 +149,7 @@ def test_a_server_with_too_many_requests_is_left_for_another(
 
 def test_a_session_that_a_server_silently_replaced_has_lost_its_claims(monkeypatch: pytest.MonkeyPatch) -> None:
     """ClickHouse Keeper answers a client that comes back with a new session, as if nothing had happened."""
-    session = ZooKeeperSession(target_at("zookeeper://a"), "")
+    session = ZooKeeperSession(target_at("zookeeper://a"), "", Continuity())
     monkeypatch.setattr(session, "_prepare", lambda: None)
     signals: list[Signal] = []
     session.state.deliver = signals.append
@@ -192,7 +193,7 @@ def test_a_call_waits_for_a_connection_only_if_there_is_none_and_sends_nothing_m
     """So its caller gets `Unavailable`, and knows that the request had no effect."""
 
     async def main() -> None:
-        link = kind(target_at("zookeeper://127.0.0.1:1"), "")
+        link = kind(target_at("zookeeper://127.0.0.1:1"), "", Continuity())
         session, body = link.session, Mock(side_effect=lambda _: (yield from ()))
         session.client, session.connect = Mock(), Mock()
         session.ready.set()

@@ -230,7 +230,7 @@ def test_a_restart_of_the_server_keeps_leases_and_waiters(
 def test_a_server_that_comes_back_without_its_data_ends_all_leases_at_once_and_serves_again(
     zookeeper_server: ZooKeeperServer, connect: Connect, observer: Look
 ) -> None:
-    url = f"{zookeeper_server.url}?{LONG}"
+    url = f"{zookeeper_server.url}?{LONG}&recovery_s=0"
     client, other = connect(url, patience_s=30.0), connect(url, patience_s=30.0)
     lease = client.lock("x").acquire()
     client.cell("ledger").open(lease).put(b"gone")

@@ -14,7 +14,7 @@ from holdfast.core.turnstile import admitted
 pytest.importorskip("kazoo")
 
 from holdfast.engines.zookeeper import listing
-from holdfast.engines.zookeeper.queue import ClaimQueue
+from holdfast.engines.zookeeper.queue import ClaimQueue, is_unordered
 
 
 def listed(weights: list[int], capacity: int) -> list[str]:
@@ -72,6 +72,13 @@ def test_a_lock_watches_one_readers_the_writer_and_a_semaphore_as_many_as_it_has
     for weights, capacity, watched in (([1, 1, 1], 1, [1]), ([9, 1, 1, 1], 9, [0]), ([1] * 5, 2, [3, 2])):
         names = listed(weights, capacity)
         assert sorted(ClaimQueue(names).blockers(names[-1])) == sorted(names[one] for one in watched)
+
+
+def test_claims_that_clients_have_numbered_keep_their_order_beside_those_of_a_full_counter() -> None:
+    sequences = [2**31 - 2, 2**31 - 1, 2**31, -(2**31) + 1, 2**31 + 2]
+    names = [f"1c!1!1!-!id{place}!{sequence:010d}" for place, sequence in enumerate(sequences)]
+    assert list(ClaimQueue(reversed(names)).names) == names
+    assert [is_unordered(name) for name in names] == [False, True, False, True, False]
 
 
 def test_listings_that_overlap_leave_each_others_pages_whole(monkeypatch: pytest.MonkeyPatch) -> None:

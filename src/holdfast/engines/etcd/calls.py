@@ -6,11 +6,13 @@ Threads use a pool of connections. The tasks of an event loop share one connecti
 from __future__ import annotations
 
 import asyncio
+import functools
 import threading
 from collections.abc import Sequence
 from typing import Any
 
 from ..._transport.connection_pool import ConnectionPool, NoFreeConnection
+from ..._transport.operations import run, run_async
 from ..._util.clock import monotonic
 from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
@@ -46,15 +48,16 @@ class EtcdCalls:
         """
         members, attempts = self.members, MemberAttempts(self.members, until)
 
-        def send(connection: EtcdConnection) -> tuple[int, bytes, list[Any]]:
+        def send(connection: EtcdConnection) -> tuple[EtcdConnection, list[Any]]:
             try:
-                if members.handshake(connection.member) is not None:
+                if not members.is_ready(connection):
                     self._shake_hands(connection, attempts)
-                login = members.login
-                replies = connection.exchange(requests, max(0.001, until - _now()))
+                if attempts.is_outdated:
+                    return connection, []
+                replies = connection.exchange(requests, *attempts.timeouts_s(requests, _now()))
                 if connection.closed:
                     members.failed(connection.member, "the connection broke")
-                return connection.member, login, replies
+                return connection, replies
             finally:
                 # Another thread may have switched to the next member, and closed only the idle connections.
                 connection.is_reusable &= connection.member == members.current
@@ -63,14 +66,14 @@ class EtcdCalls:
             while True:
                 member = members.current
                 try:
-                    member, login, replies = self.pool.lend(send, until - _now(), waits, attempts.share_s(_now()))
+                    connection, replies = self.pool.lend(send, until - _now(), waits, attempts.share_s(_now()))
                 except NoFreeConnection:
                     raise
                 except MEMBER_ERRORS as error:  # `exchange` returns its errors, so the requests were not sent
                     raise_interruption(error)
                     attempts.failed(member, error, _now())
                     continue
-                if not attempts.should_retry(member, login, replies, _now()):
+                if not attempts.should_retry(connection, requests, replies, _now()):
                     return replies
         except HoldfastError as error:
             raise_interruption(error)
@@ -78,18 +81,22 @@ class EtcdCalls:
 
     @hide_variables
     def _shake_hands(self, connection: EtcdConnection, attempts: MemberAttempts) -> None:
-        # All threads share one login.
         members, name = self.members, self.members.names[connection.member]
-        timeout_s = attempts.share_s(_now())
+
+        def exchange(requests: Sequence[EtcdRequest]) -> list[Any]:
+            replies = connection.exchange(requests, *attempts.timeouts_s(requests, _now()))
+            if connection.closed and not isinstance(replies[0], HoldfastError):
+                raise Unavailable(f"etcd at {name} closed the connection")
+            return replies
+
+        if not members.needs_login:
+            return run(members.handshake(connection), exchange)
         try:
-            # Within the `try`, because an interruption can come as soon as the mutex is acquired.
-            if not self._handshake.acquire(timeout=timeout_s):
+            # All threads share one login. This is within the `try`, because an interruption can come as soon as the
+            # mutex is acquired.
+            if not self._handshake.acquire(timeout=max(0.001, attempts.until - _now())):
                 raise Unavailable(f"etcd at {name} did not answer a login in time")
-            while request := members.handshake(connection.member):
-                (reply,) = connection.exchange([request], attempts.share_s(_now()))
-                members.finish_handshake(connection.member, request, reply)
-                if connection.closed:
-                    raise Unavailable(f"etcd at {name} closed the connection")
+            run(members.handshake(connection), exchange)
         finally:
             try:  # noqa: SIM105  # an interruption could come within `contextlib.suppress`, before the release
                 self._handshake.release()
@@ -112,7 +119,8 @@ class AsyncEtcdCalls:
         self.members = members
         self.closed = False
         self._connection: SharedEtcdConnection | None = None
-        self._connector = Connector[SharedEtcdConnection]("etcd")
+        # With one for all, a task would wait for the attempt on a dead member, and blame the next member for it.
+        self._connectors = [Connector[SharedEtcdConnection]("etcd") for _ in members.names]
         self._handshake = asyncio.Lock()
 
     async def exchange(self, requests: Sequence[EtcdRequest], until: float) -> list[Any]:
@@ -126,57 +134,55 @@ class AsyncEtcdCalls:
                 except MEMBER_ERRORS as error:
                     attempts.failed(member, error, _now())
                     continue
-                login = self.members.login
-                replies = await connection.exchange(requests, max(0.001, until - _now()))
+                replies: list[Any] = []
+                if not attempts.is_outdated:
+                    replies = await connection.exchange(requests, *attempts.timeouts_s(requests, _now()))
                 if connection.lost.done() or connection.transport.is_closing():
                     self.members.failed(connection.member, "the connection broke")
-                if not attempts.should_retry(connection.member, login, replies, _now()):
+                if not attempts.should_retry(connection, requests, replies, _now()):
                     return replies
         except HoldfastError as error:
             return [error] * len(requests)
 
     async def connect(self, attempts: MemberAttempts) -> SharedEtcdConnection:
-        connection = self._connection
-        if connection is not None and not connection.closed and connection.member == self.members.current:
-            if self.members.handshake(connection.member) is not None:
-                await self._shake_hands(connection, attempts.share_s(_now()))
-            return connection
-        if self.closed:
-            raise Misuse("this client is closed")
-        where = self.members.names[self.members.current]
-        return await self._connector.connect(self._open, where, attempts.share_s(_now()))
+        connection, member = self._connection, self.members.current
+        if connection is None or connection.closed or connection.member != member:
+            if self.closed:
+                raise Misuse("this client is closed")
+            attempt, where = functools.partial(self._open, member), self.members.names[member]
+            connection = await self._connectors[member].connect(attempt, where, attempts.share_s(_now()))
+        if not self.members.is_ready(connection):
+            await self._shake_hands(connection, attempts)
+        return connection
 
-    async def _open(self, timeout_s: float) -> SharedEtcdConnection:
-        connection = await connect(self.members, timeout_s)
-        try:
-            await self._shake_hands(connection, timeout_s)
-        except BaseException:
+    async def _open(self, member: int, timeout_s: float) -> SharedEtcdConnection:
+        connection = await connect(self.members, member, timeout_s)
+        if member != self.members.current:
             connection.close()
-            raise
+            raise Unavailable(f"no connection to etcd at {self.members.names[member]} in time")
         if self._connection is not None:
             self._connection.close()
         self._connection = connection
         return connection
 
     @hide_variables
-    async def _shake_hands(self, connection: SharedEtcdConnection, timeout_s: float) -> None:
-        # All tasks share one login.
-        members = self.members
+    async def _shake_hands(self, connection: SharedEtcdConnection, attempts: MemberAttempts) -> None:
+        # All tasks share one handshake.
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(attempts.until - _now()):
                 await self._handshake.acquire()
         except TimeoutError:
-            raise Unavailable(f"etcd at {members.names[connection.member]} did not answer a login in time") from None
+            raise Unavailable(f"etcd at {self.members.names[connection.member]} did not answer in time") from None
         try:
-            while request := members.handshake(connection.member):
-                (reply,) = await connection.exchange([request], timeout_s)
-                members.finish_handshake(connection.member, request, reply)
+            steps = self.members.handshake(connection)
+            await run_async(steps, lambda sent: connection.exchange(sent, *attempts.timeouts_s(sent, _now())))
         finally:
             self._handshake.release()
 
     async def close(self) -> None:
         self.closed = True
-        self._connector.close()
+        for connector in self._connectors:
+            connector.close()
         if self._connection is not None:
             self._connection.close()
             await self._connection.lost

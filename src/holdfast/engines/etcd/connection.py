@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import socket
 import ssl
@@ -43,6 +44,7 @@ class EtcdConnection:
 
     def __init__(self, members: ClusterMembers, timeout_s: float) -> None:
         self.members, self.member = members, members.current
+        self.cluster: int | None = None
         self.idle_since = 0.0
         self.closed = False
         self.is_reusable = True
@@ -75,29 +77,28 @@ class EtcdConnection:
             return isinstance(error, (BlockingIOError, ssl.SSLWantReadError)) and not self._connection.closing
         return False
 
-    def exchange(self, requests: Sequence[EtcdRequest], timeout_s: float) -> list[Any]:
-        """Send several requests at once. Return a reply or an exception for each of them."""
+    def exchange(self, requests: Sequence[EtcdRequest], timeout_s: float, silent_s: float = math.inf) -> list[Any]:
+        """Send several requests at once. Return a reply or an exception for each of them.
+
+        Give up after ``silent_s`` already if nothing at all has arrived by then.
+        """
         connection, sock, login = self._connection, self.sock, self.members.login
         self.is_reusable = False  # if this is interrupted, half a frame may have been sent or read
         calls = [start_call(connection, request, Http2Call(), login) for request in requests]
         failure: Exception | None = None
-        until = 0.0
+        until, wait_s = monotonic() + timeout_s, min(timeout_s, silent_s)
         try:
-            if not timeout_s / 2 < self._timeout_s <= timeout_s * 1.05:
-                # Setting the socket's timeout costs a system call, so do it only if the current one is too far off.
-                self._timeout_s = timeout_s
-                sock.settimeout(timeout_s)
+            self._set_timeout(wait_s)
             self._send()
             while not all(call.ended for call in calls):
+                self._set_timeout(wait_s)
                 data = sock.recv(65536)
                 if not data:
                     raise ConnectionError("the server closed the connection")
                 connection.receive(data)
                 if connection.urgent:
                     self._send()
-                if not until:
-                    until = monotonic() + timeout_s
-                elif monotonic() >= until and not all(call.ended for call in calls):
+                if (wait_s := until - monotonic()) <= 0 and not all(call.ended for call in calls):
                     raise TimeoutError
             self.is_reusable = True
         except (OSError, NotHttp2) as error:
@@ -110,6 +111,12 @@ class EtcdConnection:
             self.close()
         target, name = self.members.target, self.members.names[self.member]
         return [reply_of(request, call, failure, target, name) for request, call in zip(requests, calls, strict=True)]
+
+    def _set_timeout(self, timeout_s: float) -> None:
+        # This costs a system call, so it is done only if the present timeout is too far off.
+        if not timeout_s / 2 < self._timeout_s <= timeout_s * 1.05:
+            self._timeout_s = timeout_s
+            self.sock.settimeout(timeout_s)
 
     def _send(self) -> None:
         connection = self._connection
@@ -129,9 +136,10 @@ class SharedEtcdConnection(WholeReads):
     The future `lost` completes when the connection is lost.
     """
 
-    def __init__(self, members: ClusterMembers) -> None:
+    def __init__(self, members: ClusterMembers, member: int) -> None:
         super().__init__()
-        self.members, self.member = members, members.current
+        self.members, self.member = members, member
+        self.cluster: int | None = None
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.received_at = 0.0
         self.transport: Any = None
@@ -174,8 +182,13 @@ class SharedEtcdConnection(WholeReads):
         connection.out.clear()
         connection.urgent = self._sends_soon = False
 
-    async def exchange(self, requests: Sequence[EtcdRequest], timeout_s: float) -> list[Any]:
-        """Send several requests at once. Return a reply or an exception for each of them."""
+    async def exchange(
+        self, requests: Sequence[EtcdRequest], timeout_s: float, silent_s: float = math.inf
+    ) -> list[Any]:
+        """Send several requests at once. Return a reply or an exception for each of them.
+
+        Give up after ``silent_s`` already if nothing at all has arrived by then.
+        """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         remaining = len(requests)
 
@@ -198,6 +211,10 @@ class SharedEtcdConnection(WholeReads):
         failure: Exception | None = None
         try:
             async with asyncio.timeout(timeout_s):
+                if silent_s < timeout_s:
+                    await asyncio.wait([done], timeout=silent_s)
+                    if not done.done() and self.received_at < sent_at:
+                        raise TimeoutError
                 await done
         except TimeoutError as error:
             failure = error
@@ -256,13 +273,12 @@ _abandoned: list[SharedEtcdConnection] = []
 """Inherited connections, kept so that their destructors, which would disturb the parent's event loop, never run."""
 
 
-async def connect(members: ClusterMembers, timeout_s: float) -> SharedEtcdConnection:
-    member = members.current
+async def connect(members: ClusterMembers, member: int, timeout_s: float) -> SharedEtcdConnection:
     host, tls = members.target.hosts[member], members.target.tls
     try:
         async with asyncio.timeout(timeout_s):
             _, connection = await asyncio.get_running_loop().create_connection(
-                lambda: SharedEtcdConnection(members),
+                lambda: SharedEtcdConnection(members, member),
                 *host,
                 ssl=tls.context() if tls else None,
                 server_hostname=host[0] if tls else None,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Capabilities, Request
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
@@ -43,6 +44,7 @@ class EtcdEngine:
         self.target = target_at(url)
         self._space = space_of(namespace)
         self.identity = f"{self.target.identity}#{namespace}"
+        self.continuity = Continuity()
         self.capabilities = Capabilities(
             engine="etcd",
             scope="fleet",
@@ -64,10 +66,10 @@ class EtcdEngine:
         )
 
     def blocking_link(self) -> BlockingLink:
-        return EtcdLink(self.target, self._space)
+        return EtcdLink(self.target, self._space, self.continuity)
 
     def async_link(self) -> AsyncLink:
-        return AsyncEtcdLink(self.target, self._space)
+        return AsyncEtcdLink(self.target, self._space, self.continuity)
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping())

@@ -11,6 +11,7 @@ from .requests import EtcdRequest
 from .target import EtcdTarget
 
 OLDEST = (3, 4)
+NO_REPLY = "no reply in time"
 _UNIMPLEMENTED = 12
 _TOO_MANY_REQUESTS = 1429
 _PROXY_FAULTS = (_TOO_MANY_REQUESTS, 1502, 1503, 1504)
@@ -26,6 +27,10 @@ class EtcdLeaseExpired(Unavailable):
 
 class MemberRefused(Unavailable):
     """Raised if an etcd server could not execute a request. Another server may be able to."""
+
+
+class NotJoined(MemberRefused):
+    """Raised if a member is not known to belong to the cluster that most addresses of the URL belong to."""
 
 
 class MemberUnsure(OutcomeUnknown):
@@ -59,7 +64,7 @@ def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, t
         return request.parse(call.messages)
     if call.status > 0:
         return refused(call.status, call.text, target, where, wrote=not request.reads)
-    why = call.text or ("no reply in time" if isinstance(failure, TimeoutError) else str(failure or "no reply"))
+    why = call.text or (NO_REPLY if isinstance(failure, TimeoutError) else str(failure or "no reply"))
     if call.not_done or request.reads:
         return MemberRefused(f"{where} did not answer: {why}")
     return MemberUnsure(
@@ -98,6 +103,9 @@ _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
 
 def refused(status: int, message: str, target: EtcdTarget, where: str, wrote: bool) -> HoldfastError:
     """Return the exception for a gRPC error. If ``wrote``, the request may have been executed despite the error."""
+    if target.user and "user name is empty" in message:
+        # The request went out before the first login, or just after another thread had dropped an expired one.
+        return LoginExpired(f"{where} requires a new login")
     for part, error, text in _REFUSALS:
         if part in message:
             return error(text.format(where=where, who=target.who))

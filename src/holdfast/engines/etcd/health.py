@@ -13,6 +13,7 @@ import re
 from functools import partial
 from typing import Any
 
+from ..._transport.operations import run
 from ..._util.clock import monotonic, wall
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse
@@ -22,7 +23,7 @@ from .engine import EtcdEngine
 from .errors import PermissionDenied
 from .members import ClusterMembers
 from .replies import fields
-from .requests import EtcdRequest, first_message
+from .requests import MEMBERS, EtcdRequest, first_message
 from .target import EtcdTarget
 
 MAX_METRICS_BYTES = 4 << 20
@@ -68,10 +69,8 @@ def _ask_member(members: ClusterMembers, member: int, timeout_s: float) -> NodeF
     members.current = member
     connection = EtcdConnection(members, timeout_s)
     try:
-        while request := members.handshake(member):
-            (reply,) = connection.exchange([request], timeout_s)
-            members.finish_handshake(member, request, reply)
-        status, member_list = connection.exchange([_STATUS, _MEMBERS], timeout_s)
+        run(members.check_access(member), lambda requests: connection.exchange(requests, timeout_s))
+        status, member_list = connection.exchange([_STATUS, MEMBERS], timeout_s)
     finally:
         connection.close()
     facts: dict[str, str] = {}
@@ -83,7 +82,7 @@ def _ask_member(members: ClusterMembers, member: int, timeout_s: float) -> NodeF
     if isinstance(member_list, HoldfastError):
         unread["members"] = str(member_list)
     else:
-        facts |= member_list
+        facts |= {"members": str(len(member_list[1])), "voting_members": str(sum(member_list[1]))}
     clock: ClockOffset | None = None
     try:
         metrics, clock = _metrics(members.target, member, timeout_s)
@@ -108,14 +107,7 @@ def _parse_status(message: bytes) -> dict[str, str]:
     }
 
 
-def _parse_members(message: bytes) -> dict[str, str]:
-    members = [dict(fields(value)) for field, value in fields(message) if field == 2]
-    voting = [member for member in members if not member.get(5, 0)]
-    return {"members": str(len(members)), "voting_members": str(len(voting))}
-
-
 _STATUS = EtcdRequest(b"/etcdserverpb.Maintenance/Status", (b"",), first_message(_parse_status), True)
-_MEMBERS = EtcdRequest(b"/etcdserverpb.Cluster/MemberList", (b"",), first_message(_parse_members), True)
 
 
 def _metrics(target: EtcdTarget, member: int, timeout_s: float) -> tuple[dict[str, str], ClockOffset | None]:

@@ -96,7 +96,9 @@ class Http2Connection:
         if head is None:
             fields = [(b":path", path), (b"content-type", b"application/grpc"), (b"te", b"trailers")]
             # With this header, an etcd server that has no cluster leader refuses the call instead of waiting for one.
-            fields.append((b"hasleader", b"true"))
+            # Such a server must still tell which cluster it belongs to.
+            if not path.endswith(b"/MemberList"):
+                fields.append((b"hasleader", b"true"))
             if login:
                 fields.append((b"token", login))
             head = self._scheme_and_host + b"".join(literal(*field) for field in fields)

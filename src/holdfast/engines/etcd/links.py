@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from ..._transport.operations import ParallelOperations, in_batches, run, run_async
 from ..._util.clock import monotonic
+from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import Misuse, Unavailable
 from ...model import Turnstile
@@ -31,18 +32,19 @@ class EtcdLinkBase:
 
     lifeline = None
 
-    def __init__(self, target: EtcdTarget, space: bytes) -> None:
-        self._target, self._space = target, space
+    def __init__(self, target: EtcdTarget, space: bytes, continuity: Continuity) -> None:
+        self._target, self._space, self._continuity = target, space, continuity
         self._start()
 
     def _start(self) -> None:
         """Start as a new client. A forked child process calls this too, to drop its parent's state."""
         self.inbox = secrets.token_hex(8)
-        self.state = LinkState(self._space)
+        self.state = LinkState(self._space, self._continuity)
         self.turnstiles = TurnstileOperations(self.state)
         self.cells = CellOperations(self.state)
         self.watcher: ClaimWatcher | None = None
-        self._members = ClusterMembers(self._target)
+        self._members = ClusterMembers(self._target, self._continuity)
+        self._members.cluster.on_forgotten = self.state.forget_all
         self._closed = False
 
     def _set_watcher(self, watcher: ClaimWatcher | None) -> None:
@@ -75,7 +77,7 @@ class EtcdLink(EtcdLinkBase):
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self.watcher is not None:
-            self.watcher.deliver = deliver
+            self.state.deliver = deliver
             return False
         return in_own_thread(functools.partial(self._listen, deliver))
 
@@ -84,7 +86,7 @@ class EtcdLink(EtcdLinkBase):
             if self._closed:
                 raise Misuse("this client is closed")
             if self.watcher is not None:
-                self.watcher.deliver = deliver
+                self.state.deliver = deliver
                 return False
             self._loop = asyncio.new_event_loop()
             watcher = ClaimWatcher(self.state, AsyncEtcdCalls(self._members), self._loop, deliver)
@@ -163,7 +165,7 @@ class AsyncEtcdLink(EtcdLinkBase):
         if self._closed:
             raise Misuse("this client is closed")
         if self.watcher is not None:
-            self.watcher.deliver = deliver
+            self.state.deliver = deliver
             return False
         self._set_watcher(ClaimWatcher(self.state, self._calls, asyncio.get_running_loop(), deliver))
         return True

@@ -2,19 +2,33 @@
 
 from __future__ import annotations
 
+import math
 import ssl
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Generator, Sequence
+from typing import Any, Protocol
 
 from ..._transport.tls import reason
 from ..._util.messages import get_logger
-from ...errors import HoldfastError, Unavailable, Unsupported
-from .errors import LoginExpired, MemberRefused, MemberUnsure, PermissionDenied, too_old
-from .replies import checked
-from .requests import VERSION, EtcdRequest, authenticate
+from ...continuity import Continuity
+from ...errors import HoldfastError, OutcomeUnknown, Unavailable, Unsupported
+from .cluster import JoinedCluster
+from .errors import NO_REPLY, LoginExpired, MemberRefused, MemberUnsure, NotJoined, PermissionDenied, too_old
+from .replies import TxnResponse, checked
+from .requests import MEMBERS, VERSION, EtcdRequest, authenticate
 from .target import EtcdTarget, address_of
 
 log = get_logger("holdfast.etcd")
+
+STALLED_S = 2.0
+"""For how long requests time out, without a success in between, before the client tries a new login."""
+
+Handshake = Generator[Sequence[EtcdRequest], list[Any], Any]
+
+
+class MemberConnection(Protocol):
+    member: int
+    cluster: int | None
+    """The cluster id that the member gave on this connection. At the same address, the next may get another."""
 
 
 class ClusterMembers:
@@ -24,39 +38,82 @@ class ClusterMembers:
     authentication token from the last login.
     """
 
-    def __init__(self, target: EtcdTarget) -> None:
+    def __init__(self, target: EtcdTarget, continuity: Continuity | None = None) -> None:
         self.target = target
-        self.current = 0
-        self.login = b""
         self.names = [address_of(host) for host in target.hosts]
+        self.cluster = JoinedCluster(len(self.names), continuity or Continuity())
+        # A new client asks a majority in turn. It begins so far back that it ends at the first address, and stays.
+        self.current = -(len(self.names) // 2) % len(self.names)
+        self.login = b""
+        self.stalled_at = math.inf  # when the first request since the last success timed out
         self.on_switch: Callable[[], None] = lambda: None
+        self._turn = 0
         self._supported: set[int] = set()
 
     def failed(self, member: int, reason: object) -> None:
         """Record that a server has failed, and use the next server from now on."""
         if member == self.current:
             self.current = (member + 1) % len(self.names)
-            log.info("etcd at %s failed, so the next server in the URL is used: %s", self.names[member], reason)
+            self._turn += 1
+            if self.cluster.id is not None or not isinstance(reason, NotJoined):
+                log.info("etcd at %s failed, so the next server in the URL is used: %s", self.names[member], reason)
             self.on_switch()
 
-    def handshake(self, member: int) -> EtcdRequest | None:
-        """Return the next request that sets up a connection: a login, then a version check, then None."""
-        if self.target.user and not self.login:
-            return authenticate(self.target.user, self.target.password)
-        return None if member in self._supported else VERSION
+    def check_stall(self, error: HoldfastError, now: float) -> None:
+        """Drop the login if requests keep timing out. After any other failure, logins would only add to the load."""
+        if str(error).endswith(NO_REPLY):
+            self.stalled_at = min(self.stalled_at, now)
+            if now > self.stalled_at + STALLED_S:
+                # A simple token names an index of the Raft log, and etcd answers only when it has reached that index.
+                # A restored cluster may never do so.
+                self.login, self.stalled_at = b"", math.inf
 
-    def finish_handshake(self, member: int, request: EtcdRequest, reply: Any) -> None:
-        """Keep the token from a login, or raise `Unsupported` if a version check shows that the member is too old."""
-        if request is not VERSION:
-            self.login = checked(reply)
-            return
-        if isinstance(reply, PermissionDenied):
+    @property
+    def needs_login(self) -> bool:
+        return bool(self.target.user and not self.login)
+
+    def is_ready(self, connection: MemberConnection) -> bool:
+        """Return whether ``connection`` needs no handshake."""
+        has_joined = connection.cluster is not None and connection.cluster == self.cluster.id
+        return has_joined and connection.member in self._supported and not self.needs_login
+
+    def handshake(self, connection: MemberConnection) -> Handshake:
+        """Set up a connection. Raises `NotJoined` for a member of another cluster, or if the vote is still open."""
+        if connection.cluster is None or connection.cluster != self.cluster.id:
+            # This precedes the login, which a stray member would refuse as if the URL were wrong.
+            id, voters = checked((yield from self._ask(MEMBERS)))
+            self.cluster.vote(connection.member, id, len(voters), self._turn)
+            if id != self.cluster.id:
+                raise NotJoined(
+                    f"etcd at {self.names[connection.member]} belongs to the cluster {id:x} of {len(voters)}, and most "
+                    "addresses of the URL are not known to: list the members of one cluster only"
+                )
+            connection.cluster = id
+        yield from self.check_access(connection.member)
+
+    def check_access(self, member: int) -> Handshake:
+        """Log in if that is due, and raise `Unsupported` if the member is too old."""
+        yield from self._log_in()
+        if member not in self._supported:
+            reply = yield from self._ask(VERSION)
             # Only releases of etcd that are new enough refuse to tell their version.
+            if not isinstance(reply, PermissionDenied) and (error := too_old(checked(reply), self.names[member])):
+                raise error
             self._supported.add(member)
-            return
-        if (error := too_old(checked(reply), self.names[member])) is not None:
-            raise error
-        self._supported.add(member)
+
+    def _ask(self, request: EtcdRequest) -> Handshake:
+        (reply,) = yield [request]
+        if isinstance(reply, LoginExpired) or not isinstance(reply, HoldfastError):
+            self.cluster.continuity.is_reached = True
+        if isinstance(reply, LoginExpired):
+            self.login = b""
+            yield from self._log_in()
+            (reply,) = yield [request]
+        return reply
+
+    def _log_in(self) -> Handshake:
+        if self.needs_login:
+            self.login = checked((yield [authenticate(self.target.user, self.target.password)])[0])
 
     def connect_error(self, member: int, error: Exception) -> HoldfastError:
         """Return the exception to raise for a failed attempt to connect."""
@@ -75,7 +132,7 @@ class ClusterMembers:
 class MemberAttempts:
     """The attempts to send requests to an etcd cluster.
 
-    Each member is tried once. If the login has expired, one extra attempt is made after a new login.
+    Each member is tried once. An expired login adds one attempt, and a vote on the cluster adds one round.
     """
 
     def __init__(self, members: ClusterMembers, until: float) -> None:
@@ -84,6 +141,8 @@ class MemberAttempts:
         self._left = len(members.names)
         self._logins = 2
         self._errors: list[HoldfastError] = []
+        self._life = members.cluster.life
+        self._login, self._before = members.login, members.cluster.latest
 
     def share_s(self, now: float) -> float:
         """Return the timeout for one member: an equal share of the remaining time for each attempt that is left."""
@@ -92,7 +151,9 @@ class MemberAttempts:
     def failed(self, member: int, error: HoldfastError, now: float) -> None:
         """Record that ``member`` failed. Raise if no other is left to try, or if the deadline has passed."""
         self._members.failed(member, error)
-        self._left -= 1
+        self._members.check_stall(error, now)
+        begins_vote = isinstance(error, NotJoined) and not any(isinstance(each, NotJoined) for each in self._errors)
+        self._left = len(self._members.names) if begins_vote else self._left - 1
         self._errors.append(error)
         if self._left <= 0 or now >= self.until:
             if len(self._errors) == 1:
@@ -100,27 +161,58 @@ class MemberAttempts:
             unsupported = all(isinstance(each, Unsupported) for each in self._errors)
             raise (Unsupported if unsupported else Unavailable)("; ".join(dict.fromkeys(map(str, self._errors))))
 
-    def should_retry(self, member: int, login: bytes, replies: list[Any], now: float) -> bool:
+    def timeouts_s(self, requests: Sequence[EtcdRequest], now: float) -> tuple[float, float]:
+        """Note that ``requests`` are sent now. Return how long to wait for the replies, and for any sign of life.
+
+        Reads leave a silent member in time for the next one. A member that is only slow keeps them, since asking the
+        others too would add to the load.
+        """
+        self._login, self._before = self._members.login, self._members.cluster.latest
+        timeout_s = max(0.001, self.until - now)
+        return timeout_s, min(timeout_s, self.share_s(now)) if all(one.reads for one in requests) else timeout_s
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the cluster has forgotten since the requests were made. Their revisions mean other things now."""
+        return self._members.cluster.life != self._life
+
+    def should_retry(
+        self, connection: MemberConnection, requests: Sequence[EtcdRequest], replies: list[Any], now: float
+    ) -> bool:
         """Return whether to send the requests again, after a new login or to another member.
 
-        ``member`` and ``login`` are those that the requests used. Raises once all members have been tried.
+        Raises once all members have been tried, or if the replies do not count. Outdated requests have no replies.
         """
-        errors = [reply for reply in replies if isinstance(reply, HoldfastError)]
+        members, cluster = self._members, self._members.cluster
+        for request, reply in zip(requests, replies, strict=False):
+            if type(reply) is TxnResponse and not self.is_outdated:
+                # Behind a proxy, a connection outlasts its cluster. Some proxies give 0 as the id.
+                if reply.header.cluster != cluster.id and reply.header.cluster and cluster.id:
+                    connection.cluster = None
+                    raise OutcomeUnknown(f"another cluster has answered for etcd at {members.names[connection.member]}")
+                cluster.check(reply.header, self._before, wrote=not request.reads)
+                members.stalled_at = math.inf
+        if self.is_outdated:
+            failure = OutcomeUnknown if replies and not all(request.reads for request in requests) else Unavailable
+            raise failure(f"etcd at {members.target.where} was restored or replaced during a request")
+        errors = [reply for reply in replies if isinstance(reply, (LoginExpired, MemberRefused, MemberUnsure))]
         if not errors:
             return False
+        # Some may have succeeded: a keep-alive needs no login, and no majority either.
+        may_repeat = all(
+            request.reads or isinstance(reply, (LoginExpired, MemberRefused))
+            for request, reply in zip(requests, replies, strict=True)
+        )
         if any(isinstance(error, LoginExpired) for error in errors):
-            if self._members.login == login:
+            if members.login == self._login:
                 # Otherwise another thread or task has already logged in again.
-                self._members.login = b""
+                members.login = b""
             self._logins -= 1
-            return self._logins > 0 and all(isinstance(reply, LoginExpired) for reply in replies)
-        if len(self._members.names) == 1:
-            return False
-        if all(isinstance(reply, MemberRefused) for reply in replies):
-            self.failed(member, errors[0], now)
+            return self._logins > 0 and may_repeat
+        if may_repeat and len(members.names) > 1:
+            self.failed(connection.member, errors[0], now)
             return True
-        for error in errors:
-            if isinstance(error, (MemberRefused, MemberUnsure)):
-                self._members.failed(member, error)
-                break
+        members.check_stall(errors[0], now)
+        if len(members.names) > 1:
+            members.failed(connection.member, errors[0])
         return False

@@ -59,15 +59,16 @@ def _key_value(message: bytes) -> KeyValue:
 
 
 class ResponseHeader(NamedTuple):
-    """The header of an etcd response: the key-value store's current revision, and the current Raft term."""
+    """The header of an etcd response: the store's revision, the Raft term, and the cluster id."""
 
     revision: int = 0
     term: int = 0
+    cluster: int = 0
 
 
-def _header(message: bytes) -> ResponseHeader:
+def response_header(message: bytes) -> ResponseHeader:
     found = dict(fields(message))
-    return ResponseHeader(found.get(3, 0), found.get(4, 0))
+    return ResponseHeader(found.get(3, 0), found.get(4, 0), found.get(1, 0))
 
 
 class RangeResponse(NamedTuple):
@@ -122,7 +123,7 @@ def txn_response(message: bytes) -> TxnResponse:
     responses: list[Any] = []
     for field, value in fields(message):
         if field == 1:
-            header = _header(value)
+            header = response_header(value)
         elif field == 2:
             succeeded = bool(value)
         elif field == 3:
@@ -150,7 +151,14 @@ class LeaseResponse(NamedTuple):
 def lease_response(message: bytes) -> LeaseResponse:
     found = dict(fields(message))
     ttl_s = found.get(3, 0)
-    return LeaseResponse(found.get(2, 0), 0 if ttl_s >> 63 else ttl_s, _header(found.get(1, b"")))
+    return LeaseResponse(found.get(2, 0), 0 if ttl_s >> 63 else ttl_s, response_header(found.get(1, b"")))
+
+
+def member_list(message: bytes) -> tuple[int, list[bool]]:
+    """Return the cluster id, and for each member whether it votes."""
+    found = fields(message)
+    votes = [not dict(fields(value)).get(5, 0) for field, value in found if field == 2]
+    return response_header(dict(found).get(1, b"")).cluster, votes
 
 
 class WatchEvent(NamedTuple):
@@ -185,7 +193,7 @@ def watch_response(message: bytes) -> WatchResponse:
         else:
             found[field] = value
     reason = found.get(6, b"").decode(errors="replace")
-    revision = _header(found.get(1, b"")).revision
+    revision = response_header(found.get(1, b"")).revision
     return WatchResponse(found.get(2, 0), revision, 3 in found, 4 in found, found.get(5, 0) > 0, reason, events)
 
 

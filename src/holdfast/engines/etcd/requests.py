@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from .replies import LeaseResponse, fields, lease_response, txn_response
+from .replies import LeaseResponse, fields, lease_response, member_list, txn_response
 
 
 def varint(value: int) -> bytes:
@@ -206,6 +206,7 @@ VERSION = EtcdRequest(
 )
 """The request for the version of a member; its reply is text such as 3.5.9."""
 
+MEMBERS = EtcdRequest(b"/etcdserverpb.Cluster/MemberList", (b"",), first_message(member_list), True)
 
 WATCH = b"/etcdserverpb.Watch/Watch"
 """The path of the call that all watches of a connection share."""

@@ -14,16 +14,16 @@ request renews all claims. The sharing needs three rules:
 from __future__ import annotations
 
 import math
-import sys
 import threading
-import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from ..._util.clock import monotonic
+from ..._util.clock import now as now
+from ...continuity import Continuity
 from ...contract import TOMBSTONE_S
+from ...core.claim_state import DRIFT_SHARE
 from ...errors import HoldfastError, Unavailable
-from ...model import ClaimStatus, Turnstile
+from ...model import CHECK, GONE, ClaimStatus, Signal, Turnstile
 from .errors import EtcdLeaseExpired
 from .queue import QueuedClaim, TurnstileKeys
 from .replies import checked
@@ -45,15 +45,6 @@ DELETED_AT_ONCE = 60
 
 # The etcd leases are kept by TTL. The one for tombstones has a key that no TTL can equal.
 _TOMBSTONE_LEASE_KEY = -1.0
-
-if sys.platform == "linux":
-
-    def now() -> float:
-        """Return the time in seconds, from a clock that keeps running while the machine is suspended."""
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-else:
-    now = monotonic
 
 
 class EtcdLease:
@@ -141,10 +132,11 @@ class OwnClaim:
 class LinkState:
     """The claims and etcd leases of one link."""
 
-    def __init__(self, space: bytes) -> None:
+    def __init__(self, space: bytes, continuity: Continuity) -> None:
         # Threads share this object without a mutex. They only make simple updates, such as setting a dict item,
         # which are atomic in CPython.
         self.space = space
+        self._continuity = continuity
         # The keys are (address, claim id).
         self.claims: dict[tuple[str, str], OwnClaim] = {}
         # The slots of claims whose request got no reply and may have created a key. A retry uses the same slot.
@@ -154,8 +146,7 @@ class LinkState:
         self._current: dict[float, EtcdLease] = {}
         self._keys: dict[Turnstile, TurnstileKeys] = {}
         self.stop_watching: Callable[[OwnClaim], None] = lambda claim: None
-        # Called when a claim disappears without being released.
-        self.on_gone: Callable[[OwnClaim], None] = lambda claim: None
+        self.deliver: Callable[[Signal], None] = lambda signal: None
 
     def keys_of(self, turnstile: Turnstile) -> TurnstileKeys:
         keys = self._keys.get(turnstile)
@@ -253,12 +244,26 @@ class LinkState:
 
     def forget_lease(self, lease: EtcdLease) -> None:
         """Forget an etcd lease that has expired, and its claims."""
-        self.leases.pop(lease.id, None)
+        if self.leases.pop(lease.id, None) and now() < lease.end - DRIFT_SHARE * lease.length_s:
+            # After a loss of data, other clients may have raised the revision beyond the one that this client knows.
+            self._continuity.lost("an etcd lease has vanished before its time")
         for ttl_s in [ttl_s for ttl_s, current in list(self._current.items()) if current is lease]:
             self._current.pop(ttl_s, None)
         for claim in list(lease.claims.values()):
             self.remove(claim)
-            self.on_gone(claim)
+            self.deliver(Signal(GONE, claim.id))
+
+    def forget_all(self) -> None:
+        """Give up all etcd leases, after the cluster has forgotten.
+
+        A restore brings back claims that were released since, and those must expire. A claim that is still wanted, and
+        still there, moves to a new etcd lease at its next renewal.
+        """
+        self._current.clear()
+        self.leases.clear()
+        for claim in list(self.claims.values()):
+            self.remove(claim)
+            self.deliver(Signal(CHECK, claim.id))
 
     def has_expired(self, lease: EtcdLease, reply: Any) -> bool:
         """Return whether a request failed because the etcd lease has expired. Raise any other error."""

@@ -29,6 +29,7 @@ from .requests import (
     delete,
     get,
     move,
+    on_lease,
     put,
     txn,
 )
@@ -187,11 +188,13 @@ class TurnstileOperations:
             own.leaving = True
             key = KeyRange(own.key)
             note = [put(keys.last_released.key, b"%d" % own.token, own.lease.id)] if own.admitted and own.waited else []
-            (reply,) = yield [txn([created_at(key, own.token)], [*note, delete(key)])]
+            # After a loss of data, another client's claim can have the same key and revision, but not this lease.
+            is_own = [created_at(key, own.token), on_lease(key, own.lease.id)]
+            (reply,) = yield [txn(is_own, [*note, delete(key)])]
             if note and isinstance(reply, EtcdFull):
                 # A full etcd refuses the write in `note`. The deletion alone is enough to release.
                 tried = True
-                (reply,) = yield [txn([created_at(key, own.token)], [delete(key)])]
+                (reply,) = yield [txn(is_own, [delete(key)])]
             if isinstance(reply, Unavailable):
                 # `Unavailable` guarantees that etcd did not execute the deletion.
                 own.leaving = tried

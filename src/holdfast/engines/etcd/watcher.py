@@ -35,7 +35,6 @@ class ClaimWatcher:
         loop: asyncio.AbstractEventLoop,
         deliver: Deliver,
     ) -> None:
-        self.deliver = deliver
         self._state = state
         self._calls = calls
         self._loop = loop
@@ -45,7 +44,7 @@ class ClaimWatcher:
         self._turnstiles: dict[str, KeyWatch] = {}
         self._checks = ClaimChecks(state, calls, loop, self._on_result)
         state.stop_watching = lambda own: self._on_loop(self._end_watches, own) if own.watches else None
-        state.on_gone = lambda own: self.deliver(Signal(model.GONE, own.id))
+        state.deliver = deliver
 
     def _on_loop(self, step: Callable[..., None], *args: Any) -> None:
         """Call a function on the event loop, from any thread."""
@@ -151,7 +150,7 @@ class ClaimWatcher:
         else:
             if queue.is_wanted(queued) and not own.wanted:
                 own.wanted = True
-                self.deliver(Signal(model.WANTED, own.id))
+                self._state.deliver(Signal(model.WANTED, own.id))
             if own.keys.base not in own.watches:
                 self._on_admitted(own)
             elif own.wanted:
@@ -161,12 +160,12 @@ class ClaimWatcher:
         own.admitted = True
         self._end_watches(own)
         if self._state.has(own):
-            self.deliver(Signal(model.ADMITTED, own.id))
+            self._state.deliver(Signal(model.ADMITTED, own.id))
 
     def _on_gone(self, own: OwnClaim) -> None:
         if self._state.has(own) and not own.leaving:
             self._state.remove(own)
-            self._state.on_gone(own)
+            self._state.deliver(Signal(model.GONE, own.id))
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         """Signal every change of the queue. Raises `Unavailable` if etcd does not confirm the watch in time."""
@@ -175,7 +174,9 @@ class ClaimWatcher:
         if watch is None:
             claims = self._state.keys_of(turnstile).claims
             changed = Signal(model.CHANGED, address)
-            watch = self._turnstiles[address] = self._watches.add(claims, 0, lambda events: self.deliver(changed))
+            watch = self._turnstiles[address] = self._watches.add(
+                claims, 0, lambda events: self._state.deliver(changed)
+            )
         try:
             async with asyncio.timeout(timeout_s):
                 await asyncio.shield(watch.started)

@@ -110,7 +110,7 @@ class KeyWatches:
         self._watches: dict[int, KeyWatch] = {}
         self._connection: SharedEtcdConnection | None = None
         self._call: Http2Call | None = None
-        self._error: HoldfastError | None = None
+        self._refusal = ""  # why etcd refused a watch, which mostly is an expired login
         self._task: asyncio.Task[None] | None = None
 
     def add(self, keys: KeyRange, revision: int, callback: WatchCallback, *, deletes_only: bool = False) -> KeyWatch:
@@ -140,14 +140,15 @@ class KeyWatches:
         """Keep all watches on etcd keys running, and reconnect after each failure."""
         members, pause_s = self._calls.members, 0.02
         while True:
-            began, member = monotonic(), members.current
+            began, member, self._refusal = monotonic(), members.current, ""
             try:
                 await self._watch()
             except HoldfastError as error:
                 log.info("the connection for watches on etcd was lost; reconnecting: %s", error)
             finally:
                 self._connection = self._call = None
-            members.failed(member, "the connection of the watches broke")
+            if not self._refusal:
+                members.failed(member, "the connection of the watches broke")
             if monotonic() - began > CONNECT_S:
                 pause_s = 0.02
             await asyncio.sleep(pause_s * chance.uniform(0.5, 1))
@@ -158,7 +159,6 @@ class KeyWatches:
         connection = await self._calls.connect(MemberAttempts(self._calls.members, monotonic() + CONNECT_S))
         ended: asyncio.Future[Http2Call] = self._loop.create_future()
         ends: set[asyncio.Future[Any]] = {ended, connection.lost}
-        self._error = None
         call = connection.open_stream(WATCH, self._on_message, ended.set_result)
         for each in self._watches.values():
             connection.send(call, each.start_request())
@@ -176,8 +176,8 @@ class KeyWatches:
         finally:
             connection.cancel(call)
         if "auth" in call.text or "permission" in call.text:
-            self._calls.members.login = b""
-        raise self._error or Unavailable(call.text or "etcd ended the watches")
+            self._fail(call.text)
+        raise Unavailable(self._refusal or call.text or "etcd ended the watches")
 
     def _on_message(self, message: bytes) -> None:
         response = watch_response(message)
@@ -212,11 +212,11 @@ class KeyWatches:
             self._send(watch.start_request)
 
     def _fail(self, reason: str) -> None:
-        """Close the connection after etcd has refused a watch, so that all watches start again on a new one."""
-        self._error = Unavailable(f"etcd refused a watch: {reason or 'no reason given'}")
+        """Have all watches start again with a new login. The connection stays, since renewals may be using it."""
+        self._refusal = f"etcd refused a watch: {reason or 'no reason given'}"
         self._calls.members.login = b""
-        if self._connection is not None:
-            self._connection.fail(self._error)
+        if self._call is not None:
+            self._call.end()
 
     async def close(self) -> None:
         self._watches.clear()

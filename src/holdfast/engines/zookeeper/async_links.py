@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
 from ..._transport.operations import run_async
+from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...model import Signal, Turnstile
@@ -23,9 +24,9 @@ T = TypeVar("T")
 class AsyncZooKeeperLink(ZooKeeperLinkBase):
     """The connections of one client to a ZooKeeper ensemble, shared by all tasks of an event loop."""
 
-    def __init__(self, target: ZooKeeperTarget, namespace: str) -> None:
+    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity) -> None:
         refuse_subinterpreter()
-        super().__init__(target, namespace)
+        super().__init__(target, namespace, continuity)
         self._loop = asyncio.get_running_loop()
 
     def _on_loop(self, callback: Callable[..., Any], *args: Any) -> None:

@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 
 from ..._transport.tls import reason
 from ..._util.messages import get_logger
+from ...continuity import Continuity
 from .connection import HUNG_UP, BufferedSocket, ZooKeeperClient
 from .target import ZooKeeperTarget
 
@@ -121,10 +122,11 @@ _log = logging.getLogger("holdfast.zookeeper.kazoo")
 _log.addFilter(_LogFilter())
 
 
-def new_client(target: ZooKeeperTarget) -> Any:
+def new_client(target: ZooKeeperTarget, continuity: Continuity) -> Any:
     """Return a new KazooClient. It is not connected yet, and never stops trying to reconnect."""
     return ZooKeeperClient(
         target.silence_s,
+        continuity,
         hosts=target.hosts + target.chroot,
         timeout=target.session_timeout_s,
         handler=_Handler(),

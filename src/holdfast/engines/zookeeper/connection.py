@@ -17,7 +17,9 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Any
 
+from ..._util.clock import monotonic
 from ..._util.interruptions import raise_interruption
+from ...continuity import Continuity
 
 # kazoo has no type annotations.
 _client: Any = import_module("kazoo.client")
@@ -30,6 +32,9 @@ HUNG_UP = (
     "the server closes new connections: it is starting, has no quorum, or has reached its limit of "
     "connections from this machine (maxClientCnxns)"
 )
+
+SHUNNED_S = 5.0
+"""For how long a server that belongs to no ensemble of the URL's size is left out."""
 
 
 class ReplySlot:
@@ -108,7 +113,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     """
 
     client: Any
+    continuity: Continuity
     first_timeout_s = 1.0
+    address: tuple[str, int] | None = None  # of the server that accepted the last connection
     granted_s = 0.0  # the session timeout that the server has granted
     _timeout_s = 0.0  # how long the next attempt to connect may take
     _servers = 0
@@ -122,6 +129,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     def __init__(self, *args: Any, **options: Any) -> None:
         base: Any = super()
         base.__init__(*args, **options)
+        self.shunned_until: dict[tuple[str, int] | None, float] = {}
         self._writing = threading.RLock()
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # what the socket has not accepted of the last write
@@ -222,15 +230,30 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base: Any = super()
         addresses = base._expand_client_hosts()
         self._servers = len(addresses)
-        return addresses
+        # The server that was left last may hang, and would use up time that a lease needs.
+        addresses.sort(key=lambda each: each[1:] == self.address)  # pyright: ignore[reportUnknownLambdaType]
+        return [each for each in addresses if self.shunned_until.get(each[1:], 0.0) <= monotonic()]
 
     def _connect(self, host: Any, hostip: Any, port: Any) -> Any:
         base: Any = super()
-        timeouts = base._connect(host, hostip, port)
+        try:
+            timeouts = base._connect(host, hostip, port)
+        except _connection.ConnectionDropped:
+            if self._refusals and not self.continuity.is_reached:
+                self._probe(hostip, port)
+            raise
+        self.address = hostip, port
         with self._writing:
             # A TLS socket is not thread-safe, so only kazoo's I/O thread may write to it.
             self._open = type(self._socket) is BufferedSocket
         return timeouts
+
+    def _probe(self, hostip: str, port: int) -> None:
+        """Find out whether what hangs up is a ZooKeeper without a leader, which is worth waiting for."""
+        with contextlib.suppress(OSError), socket.create_connection((hostip, port), self.first_timeout_s) as sock:
+            sock.sendall(b"srvr")  # the one command that every server allows
+            if b"ZooKeeper instance" in sock.recv(256):
+                self.continuity.is_reached = True
 
     def _invoke(self, timeout: float, request: Any, xid: int | None = None) -> Any:
         base: Any = super()
@@ -239,7 +262,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         self._timeout_s = max(self._timeout_s, self.first_timeout_s)
         # A ZooKeeper server refuses clients that have seen a later transaction id (zxid) than its own, as happens
         # after it has lost its data. Once all servers have refused this client, pretend to have seen no transaction
-        # (zxid 0), in order to be let in.
+        # (zxid 0), in order to be let in. A server that only lags has caught up before the session is used.
         pretends = self._refusals >= max(self._servers, len(self.client.hosts)) and request.last_zxid_seen > 0
         if pretends:
             request = request._replace(last_zxid_seen=0)
@@ -253,12 +276,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             self.handler.last_error = HUNG_UP
             raise
         self._timeout_s, self._refusals = 0.0, 0
-        granted_ms = result[0].time_out
-        if pretends and granted_ms > 0:
-            raise _connection.ConnectionDropped(
-                "this ZooKeeper server lags behind what this client has already seen, or has just started"
-            )
-        self.granted_s = granted_ms / 1000
+        self.granted_s = result[0].time_out / 1000
         return result
 
     def _send_request(self, read_timeout: float, connect_timeout: float) -> None:
@@ -305,13 +323,13 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
 class ZooKeeperClient(_client.KazooClient):  # type: ignore[misc]
     """A KazooClient with a `ZooKeeperConnection`."""
 
-    def __init__(self, first_timeout_s: float, **options: Any) -> None:
+    def __init__(self, first_timeout_s: float, continuity: Continuity, **options: Any) -> None:
         base: Any = super()
         base.__init__(**options)
         own: Any = self
         sasl = own._connection.sasl_options
         self._connection = ZooKeeperConnection(self, own._conn_retry.copy(), logger=own.logger, sasl_options=sasl)
-        self._connection.first_timeout_s = first_timeout_s
+        self._connection.first_timeout_s, self._connection.continuity = first_timeout_s, continuity
 
     @property
     def granted_s(self) -> float:
@@ -347,6 +365,12 @@ def break_connection(client: Any) -> None:
         with contextlib.suppress(OSError):  # the connection may be broken already
             # The shutdown method of a TLS socket would wait for an answer.
             socket.socket.shutdown(plain, socket.SHUT_RDWR)
+
+
+def shun_server(client: Any) -> None:
+    """Leave the present server, and keep away from it for a while."""
+    client._connection.shunned_until[client._connection.address] = monotonic() + SHUNNED_S
+    break_connection(client)
 
 
 def abandon(client: Any) -> None:

@@ -5,8 +5,8 @@ A claim is an ephemeral znode. A waiter watches the znodes of the claims that bl
 A znode has no TTL. ZooKeeper deletes it when the client's session ends, by the clock of ZooKeeper's leader. A client
 therefore opens a session for each TTL that it uses.
 
-To renew a lease, the client has the leader confirm that the session is alive. Heartbeats may reach the leader late, so
-the session timeout is longer than the TTL.
+To renew a lease, the client has a majority of the servers confirm that the session is alive. Heartbeats may reach the
+leader late, so the session timeout is longer than the TTL.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Capabilities, Request
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
@@ -42,6 +43,7 @@ class ZooKeeperEngine:
         self.target = target_at(target) if isinstance(target, str) else target_of(target)
         self.namespace = namespace
         self.identity = f"{self.target.identity}#{namespace}"
+        self.continuity = Continuity()
         self.capabilities = Capabilities(
             engine="zookeeper",
             scope="fleet",
@@ -61,10 +63,10 @@ class ZooKeeperEngine:
         )
 
     def blocking_link(self) -> BlockingLink:
-        return ZooKeeperLink(self.target, self.namespace)
+        return ZooKeeperLink(self.target, self.namespace, self.continuity)
 
     def async_link(self) -> AsyncLink:
-        return AsyncZooKeeperLink(self.target, self.namespace)
+        return AsyncZooKeeperLink(self.target, self.namespace, self.continuity)
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping(link.state))

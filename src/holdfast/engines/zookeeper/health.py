@@ -56,7 +56,7 @@ def read_facts(engine: ZooKeeperEngine, timeout_s: float, measure_s: float) -> E
     """Read the settings and state of each ZooKeeper server, and measure the response times."""
     target = engine.target
     facts: dict[str, str] = {}
-    link = _HealthLink(target, engine.namespace)
+    link = _HealthLink(target, engine.namespace, engine.continuity)
     try:
         trips_s = measure(lambda: link.call(engine.ping(), timeout_s), measure_s / 2)
         granted_s = link.session.granted_s

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 
 from ..._transport.operations import ParallelOperations, run
 from ..._util.clock import monotonic
+from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
@@ -69,8 +70,8 @@ class ZooKeeperLinkBase:
     lifeline = None
     session_type = ZooKeeperSession
 
-    def __init__(self, target: ZooKeeperTarget, namespace: str) -> None:
-        self.session = self.session_type(target, namespace)
+    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity) -> None:
+        self.session = self.session_type(target, namespace, continuity)
         self.state = self.session.state
         self.watcher = ClaimWatcher(self.session)
         self.turnstiles = TurnstileOperations(self.session, self.watcher)
@@ -109,7 +110,7 @@ class ZooKeeperLinkBase:
                 if self._closed:
                     # This closed link will refuse the request.
                     return self
-                new = type(self)(self.session.target.with_ttl(length_s), self._namespace)
+                new = type(self)(self.session.target.with_ttl(length_s), self._namespace, self.session.continuity)
                 # A signal handler may have created a link for the same TTL in the meantime.
                 link = self._others.setdefault(length_s, new)
                 if self.state.deliver is not None:

@@ -4,6 +4,7 @@ The names alone decide who is admitted. Each starts with the layout, 1, and ther
 
 - ``1c!CAPACITY!WEIGHT!A!ID!SEQUENCE``: a claim. A is 'a' if the turnstile announces its changes, else '-'. ID is
   percent-encoded, so that it contains no '!' or '/'. ZooKeeper appends SEQUENCE, which gives the order of arrival.
+  Its counter stops at 2³¹ - 1, and from there on the clients count: see `is_unordered`.
 - ``1x!EXISTED!ID``: a tombstone. EXISTED is 1 if the claim was in the queue when it was released, else 0.
 - ``1w!LAST``: a mark that a failed try-lock leaves for all holders up to the SEQUENCE number LAST.
 - ``1x!0!waited!ID!MS``: how long a holder has waited. Older releases take it for the tombstone of no claim. It cannot
@@ -51,6 +52,25 @@ def claim_prefix(turnstile: Turnstile, claim: Claim) -> str:
     return f"{_CLAIM}{turnstile.capacity}!{claim.weight}!{announces}!{node_name(claim.id)}!"
 
 
+def is_unordered(name: str) -> bool:
+    """Return whether ZooKeeper has numbered this claim after its counter was full, so that it must be renumbered.
+
+    All such claims get 2³¹ - 1, or a negative number if they are created at the same moment.
+    """
+    sequence = int(name.rpartition("!")[2])
+    return sequence == _HALF - 1 or sequence < 0
+
+
+def renumbered(name: str, version: int) -> str:
+    """Return a claim's name with the number that follows ZooKeeper's last one by the ``version`` of the queue."""
+    return f"{name.rpartition('!')[0]}!{_HALF + version:010d}"
+
+
+def claim_id_of(name: str) -> str:
+    """Return the id in the name of a claim's znode, or '' for another kind of znode."""
+    return unquote(name.split("!")[4]) if name.startswith(_CLAIM) else ""
+
+
 def tombstone_name(claim_id: str, existed: bool) -> str:
     return f"{_TOMBSTONE}{int(existed)}!{node_name(claim_id)}"
 
@@ -91,7 +111,8 @@ class ClaimQueue:
         found.sort()
         if found and found[-1][0] - found[0][0] >= _HALF:
             # The sequence numbers have wrapped around.
-            found.sort(key=lambda one: _distance(found[0][0], one[0]))
+            lowest = found[0][0]  # a list is empty while it is being sorted
+            found.sort(key=lambda one: _distance(lowest, one[0]))
         self._admitted: int | None = None
         self._fields: list[list[str]] = []
         # The position of each claim, by the name of its znode.

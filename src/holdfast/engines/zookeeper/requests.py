@@ -19,12 +19,12 @@ _INT = struct.Struct(">i").unpack_from
 EPHEMERAL, SEQUENTIAL, CONTAINER = 1, 2, 4
 
 Create, Create2, Delete = serialization.Create, serialization.Create2, serialization.Delete
-Exists, GetData = serialization.Exists, serialization.GetData
+CheckVersion, Exists, GetData = serialization.CheckVersion, serialization.Exists, serialization.GetData
 SetData, Sync, Transaction = serialization.SetData, serialization.Sync, serialization.Transaction
 
 NodeExistsError, NoNodeError = exceptions.NodeExistsError, exceptions.NoNodeError
 BadVersionError, NotEmptyError = exceptions.BadVersionError, exceptions.NotEmptyError
-UnimplementedError = exceptions.UnimplementedError
+NoAuthError, UnimplementedError = exceptions.NoAuthError, exceptions.UnimplementedError
 
 
 class CreateContainer(Create2):  # type: ignore[misc, valid-type]
@@ -49,7 +49,21 @@ class GetChildren(serialization.GetChildren):  # type: ignore[misc]
         return names
 
 
-_READS = (Exists, GetChildren, GetData, Sync)
+class GetEphemerals(GetChildren):
+    """A request for the paths of the session's ephemeral znodes below ``path``. ZooKeeper knows it since 3.6."""
+
+    type = 103
+
+    def serialize(self) -> Any:
+        request: Any = self
+        return serialization.write_string(request.path)
+
+
+class Confirm(Transaction):  # type: ignore[misc, valid-type]
+    """A transaction that changes nothing. It is answered only once a majority of the servers has logged it."""
+
+
+_READS = (Confirm, Exists, GetChildren, GetData, Sync)
 
 
 def writes(requests: Sequence[Any]) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -14,18 +15,22 @@ from typing import Any
 from ... import model
 from ..._util.clock import monotonic
 from ..._util.messages import get_logger
+from ...continuity import Continuity
 from ...errors import HoldfastError, Misuse, Unavailable
 from .client import new_client
-from .connection import abandon, break_connection
+from .connection import abandon, break_connection, shun_server
 from .errors import exceptions, refused
-from .requests import Create2, Exists, NodeExistsError, NoNodeError, send, states
-from .state import SessionState
+from .requests import Create2, Delete, Exists, GetData, GetEphemerals, NodeExistsError, NoNodeError, send, states
+from .state import Operation, SessionState
 from .target import ZooKeeperTarget, ttl_within
 
 log = get_logger("holdfast.zookeeper")
 
 CLOSE_S = 2.0
 """How long closing waits for the server. After that, the session is left to expire."""
+
+COMPARISONS = 2
+"""How often in a row a client asks for its session's znodes. A server before 3.6 hangs up at that question."""
 
 
 class ZooKeeperSession:
@@ -35,8 +40,9 @@ class ZooKeeperSession:
     becomes ready.
     """
 
-    def __init__(self, target: ZooKeeperTarget, namespace: str) -> None:
+    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity) -> None:
         self.target = target
+        self.continuity = continuity
         self.state = SessionState(target, namespace)
         self.state.on_overload = self._try_another_server
         self.on_ready: Callable[[], None] = lambda: None
@@ -54,6 +60,9 @@ class ZooKeeperSession:
         # When the first request since the last reply was sent.
         self._sent_at = 0.0
         self._received_at = 0.0
+        self._answered_at = -math.inf  # unlike `_received_at`, a broken connection does not count
+        self._before = 0, 0  # the session id and the latest zxid when the session was last ready
+        self._comparisons = 0
 
     def connect(self, callback: Callable[[], None]) -> None:
         """Open the ZooKeeper session, and call ``callback`` once it is open or cannot be opened.
@@ -68,7 +77,7 @@ class ZooKeeperSession:
             client = self.client
             if client is None or not client.handler.thread.is_alive():
                 self._error = None
-                self.client = client = new_client(self.target)
+                self.client = client = new_client(self.target, self.continuity)
                 client.add_listener(functools.partial(self._on_state, client))
                 client.start_async()
             elif client.connected and not self._preparing and not self.ready.is_set():
@@ -103,6 +112,8 @@ class ZooKeeperSession:
     def _on_state(self, client: Any, state: Any) -> None:
         if client is not self.client:
             return
+        if self.ready.is_set():
+            self._before = self.state.session_id, client.last_zxid
         if state == states.KazooState.CONNECTED:
             session_id = client.client_id[0]
             if self.state.session_id not in (0, session_id):
@@ -125,7 +136,7 @@ class ZooKeeperSession:
             self.state.notify(model.GONE, own.id)
 
     def _prepare(self) -> None:
-        """Check that the granted session timeout is long enough, and create holdfast's parent znodes if needed."""
+        """Check that the granted session timeout is long enough, and begin the requests that precede all others."""
         self._preparing = True
         granted_s: float = self.client.granted_s
         needed_s = self.target.session_timeout_s
@@ -140,49 +151,90 @@ class ZooKeeperSession:
                 f"{int(ttl_within(granted_s))} or less, or raise maxSessionTimeout on the server"
             ))  # fmt: skip
             return
-        self.exchange([Exists(f"{self.state.space}/c", None)], self._on_exists)
+        self._advance(self.client, self._first_requests(self.client), None)
 
-    def _on_exists(self, replies: list[Any]) -> None:
-        if isinstance(replies[0], Exception):
-            self._finish(refused(replies[0], self.target, False))
-        elif replies[0] is not None:
+    def _advance(self, client: Any, steps: Operation[None], replies: Any) -> None:
+        try:
+            self._send(client, steps.send(replies), functools.partial(self._advance, client, steps))
+        except HoldfastError as error:
+            self._finish(error)
+        except StopIteration:
             self._become_ready()
-        else:
-            space = self.state.space
-            paths = (self.state.root, space, f"{space}/t", f"{space}/c")
-            self.exchange([Create2(path, b"", self.target.acl, 0) for path in paths], self._on_created)
-
-    def _on_created(self, replies: list[Any]) -> None:
-        for reply in replies:
-            if isinstance(reply, NoNodeError) and self.target.chroot:
-                self._finish(Misuse(
-                    f"the chroot {self.target.chroot} does not exist on ZooKeeper at {self.target.hosts}: create it "
-                    "first, or remove it from the URL"
-                ))  # fmt: skip
-                return
-            if isinstance(reply, Exception) and not isinstance(reply, NodeExistsError):
-                self._finish(refused(reply, self.target, False))
-                return
-        self._become_ready()
 
     def _become_ready(self) -> None:
+        self._comparisons, self._answered_at = 0, monotonic()
         self.ready.set()
         self._finish()
         self.on_ready()
+
+    def _first_requests(self, client: Any) -> Operation[None]:
+        """Check the server, create holdfast's parent znodes if needed, and report if claims may have been lost."""
+        state, cells = self.state, f"{self.state.space}/c"
+        confirmed, config, stat = yield [state.confirm, GetData("/zookeeper/config", None), Exists(cells, None)]
+        state.check_confirmed(confirmed)
+        # ZooKeeper has no cluster id. But a member that is made anew without its peers runs alone, and grants any lock.
+        if not isinstance(config, Exception) and 2 * max(1, (config[0] or b"").count(b"server.")) < len(client.hosts):
+            client.handler.last_error = "a server runs alone, or in too small an ensemble for all hosts of the URL"
+            shun_server(client)
+            raise Unavailable(client.handler.last_error)
+        if state.checked(stat, wrote=False) is None:
+            paths = (state.root, state.space, f"{state.space}/t", cells)
+            *created, stat = yield [*(Create2(path, b"", self.target.acl, 0) for path in paths), Exists(cells, None)]
+            for reply in [*created, stat]:
+                if isinstance(reply, NoNodeError) and self.target.chroot:
+                    raise Misuse(
+                        f"the chroot {self.target.chroot} does not exist on ZooKeeper at {self.target.hosts}: create "
+                        "it first, or remove it from the URL"
+                    )
+                if not isinstance(reply, NodeExistsError):
+                    state.checked(reply, wrote=False)
+        self.continuity.saw(stat and (stat.czxid, stat.ctime))
+        yield from self._look_for_a_restore(client.last_zxid)
+
+    def _look_for_a_restore(self, zxid: int) -> Operation[None]:
+        (session_id, zxid_before), state = self._before, self.state
+        is_new = session_id != state.session_id
+        # A restored ensemble begins a new epoch, the upper half of a zxid, so its zxids may be higher than before. But
+        # a true successor gives each session its whole timeout again.
+        ended_early = is_new and monotonic() < self._answered_at + self.target.session_timeout_s
+        if zxid < zxid_before or (ended_early and zxid >> 32 != zxid_before >> 32):
+            self.continuity.lost("ZooKeeper has lost its data or was restored from a backup")
+        if is_new or self._comparisons >= COMPARISONS:
+            return
+        self._comparisons += 1
+        (paths,) = yield [GetEphemerals(f"{state.space}/t", None)]
+        if isinstance(paths, exceptions.UnimplementedError):
+            raise Unavailable("ZooKeeper is about to close the connection")
+        released, lacks = state.compare({path.encode("latin-1").decode() for path in state.checked(paths, wrote=False)})
+        if released or lacks:
+            self.continuity.lost("ZooKeeper has other claims of this client than it had confirmed")
+        # They would block others for as long as this session lasts.
+        for reply in (yield [Delete(path, -1) for path in released]) if released else ():
+            if not isinstance(reply, NoNodeError):
+                state.checked(reply, wrote=False)
 
     def is_read_by(self, thread: threading.Thread) -> bool:
         """Return whether ``thread`` is the one that reads ZooKeeper's replies for this session."""
         return self.client is not None and self.client.handler.thread is thread
 
     def exchange(self, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
+        """Send the requests in order, and call ``done`` with a reply or an exception for each."""
+        if self.ready.is_set():
+            self._send(self.client, requests, done)
+        else:
+            # kazoo would send them to the next server, before that is checked and after their caller has given up.
+            done([exceptions.ConnectionLoss()] * len(requests))
 
+    def _send(self, client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
         def on_replies(replies: list[Any]) -> None:
             self._received_at = monotonic()
+            if self.ready.is_set() and not isinstance(replies[-1], exceptions.ConnectionLoss):
+                self._answered_at = self._received_at
             done(replies)
 
         if self._sent_at <= self._received_at:
             self._sent_at = monotonic()
-        send(self.client, requests, on_replies)
+        send(client, requests, on_replies)
 
     def on_timeout(self) -> None:
         """Handle an overdue reply: reconnect if the connection has been silent for too long."""

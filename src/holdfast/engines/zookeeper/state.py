@@ -16,8 +16,8 @@ from ...contract import TOMBSTONE_S, Deliver
 from ...errors import Unavailable
 from ...model import Signal, Turnstile
 from .errors import checked, exceptions
-from .queue import QueuedClaim, node_name
-from .requests import Delete, Sync
+from .queue import QueuedClaim, claim_id_of, is_unordered, node_name
+from .requests import CheckVersion, Confirm, Delete, NoAuthError, NoNodeError, Sync, step_results
 from .target import ZooKeeperTarget
 
 T = TypeVar("T")
@@ -78,6 +78,7 @@ class SessionState:
         self.root = f"{target.chroot}/holdfast"
         self.space = f"{self.root}/n:{node_name(namespace) if namespace else ''}"
         self.sync = Sync(target.chroot or "/")
+        self.confirm = Confirm([CheckVersion(self.space, -1)])
         self.on_overload: Callable[[], None] = lambda: None
         self.reset()
 
@@ -111,6 +112,15 @@ class SessionState:
         if isinstance(reply, exceptions.ThrottledOpError):
             self.on_overload()
         return checked(reply, self.target, wrote)
+
+    def check_confirmed(self, reply: Any) -> None:
+        """Raise unless the reply to ``confirm`` shows that a majority of the servers still has the session.
+
+        A `sync` does not show that. A leader that is cut off answers it alone, until its syncLimit has passed.
+        """
+        # The leader checks the session first, and has the majority log a transaction that fails, too.
+        if not isinstance(result := step_results(reply)[0], (NoAuthError, NoNodeError)):
+            self.checked(result, wrote=False)
 
     def notify(self, kind: str, key: str) -> None:
         if self.deliver is not None:
@@ -153,11 +163,22 @@ class SessionState:
         return self.own_claim(own.turnstile, own.id) is own
 
     def adopt(self, turnstile: Turnstile, queued: QueuedClaim, parent: str, stat: Any) -> OwnClaim | None:
-        if stat is None or stat.ephemeralOwner != self.session_id:
+        if stat is None or stat.ephemeralOwner != self.session_id or is_unordered(queued.name):
             return None
         own = OwnClaim(turnstile, queued.id, queued.weight, parent, f"{parent}/{queued.name}", stat.czxid)
         self.add(stat.ephemeralOwner, own)
         return own
+
+    def compare(self, paths: set[str]) -> tuple[list[str], bool]:
+        """Given all znodes of this session, return the claims that were released, and whether a live one is missing."""
+        with self.lock:
+            claims = self.all_claims()
+            asked = {(self.turnstile_path(address), id) for address, id in list(self.unanswered)}
+        others = (path.rpartition("/") for path in paths - {own.path for own in claims})
+        released = [
+            f"{parent}/{name}" for parent, _, name in others if (id := claim_id_of(name)) and (parent, id) not in asked
+        ]
+        return released, any(own.path not in paths and not own.leaving for own in claims)
 
     def end_session(self) -> list[OwnClaim]:
         """Forget the session that has ended, and return the claims that were lost with it."""

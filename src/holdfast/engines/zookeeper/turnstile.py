@@ -20,11 +20,21 @@ from typing import Any
 from ...core import turnstile as rule
 from ...errors import Misuse, Unavailable
 from ...model import Claim, ClaimStatus, State, Turnstile, WaitedClaim
-from .queue import ClaimQueue, QueuedClaim, claim_prefix, tombstone_name, waited_name, wanted_name
+from .queue import (
+    ClaimQueue,
+    QueuedClaim,
+    claim_prefix,
+    is_unordered,
+    renumbered,
+    tombstone_name,
+    waited_name,
+    wanted_name,
+)
 from .requests import (
     CONTAINER,
     EPHEMERAL,
     SEQUENTIAL,
+    BadVersionError,
     Create,
     Create2,
     CreateContainer,
@@ -77,8 +87,13 @@ class TurnstileOperations:
                 queue = yield from read_queue(state.turnstile_path(turnstile.address), state)
                 if queue.tombstone(claim.id) is not None:
                     return ClaimStatus(State.TOMBSTONED)
-                if queued := queue.find(claim.id):
+                if (queued := queue.find(claim.id)) and is_unordered(queued.name):
+                    yield from self._renumber(turnstile, claim, queued)
+                    continue
+                if queued:
                     own = yield from self._adopt(turnstile, queued)
+                    # A new znode for the queue has a new counter.
+                    own.deletes_parent = not turnstile.announces
                 elif nowait and not (yield from self._may_fit(turnstile, claim, queue)):
                     return ClaimStatus(State.BUSY)
             if own is None:
@@ -108,7 +123,8 @@ class TurnstileOperations:
     def _create(self, turnstile: Turnstile, claim: Claim) -> Operation[tuple[OwnClaim, ClaimQueue] | None]:
         """Create a claim, and return it with the queue.
 
-        Return None if ZooKeeper has just deleted the znode of the empty queue. The caller must then try again.
+        Return None if ZooKeeper has just deleted the znode of the empty queue, or if its counter is full. The caller
+        must then try again.
         """
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         acl = state.target.acl
@@ -129,6 +145,8 @@ class TurnstileOperations:
             state.unanswered.discard((turnstile.address, claim.id))
             return None
         path, stat = state.checked(created)
+        if is_unordered(path):
+            return None  # it stays `unanswered`, so the next attempt finds it
         own = OwnClaim(turnstile, claim.id, claim.weight, parent, path, stat.czxid)
         own.deletes_parent = bool(container) and not (isinstance(container[0], Exception) or turnstile.announces)
         state.add(stat.ephemeralOwner, own)
@@ -138,6 +156,22 @@ class TurnstileOperations:
             # An incompatible version of holdfast uses this turnstile.
             yield from self._delete(own)
             raise
+
+    def _renumber(self, turnstile: Turnstile, claim: Claim, queued: QueuedClaim) -> Operation[None]:
+        """Replace an unordered claim by one at the end of the queue, unless another client is faster."""
+        state, parent = self.state, self.state.turnstile_path(turnstile.address)
+        (stat,) = yield [Exists(parent, None)]
+        if state.checked(stat) is None:
+            return
+        data = _data(claim.owner, claim.ttl_s, claim.payload)
+        # The version lets only one client take each number, and in order. The deletion proves that the queue's znode
+        # was not made anew meanwhile, with a counter that would put later claims ahead.
+        steps = [SetData(parent, b"", stat.version), Delete(f"{parent}/{queued.name}", -1)]
+        steps.append(Create(f"{parent}/{renumbered(queued.name, stat.version)}", data, state.target.acl, EPHEMERAL))
+        results = step_results((yield [Transaction(steps)])[0])
+        if not any(isinstance(result, (BadVersionError, NoNodeError)) for result in results):
+            for result in results:
+                state.checked(result)
 
     def _check_container(self, replies: list[Any]) -> None:
         """Raise `Unsupported` if the server is too old for container znodes."""
@@ -224,6 +258,8 @@ class TurnstileOperations:
                 state.unanswered.discard((turnstile.address, claim_id))
                 return True
             existed = existed or queued is not None
+            if own is not None and queued is not None:
+                own.leaving = True  # if the reply is lost, the missing znode must not be taken for a loss of data
             if (yield from self._add_tombstone(parent, claim_id, queued, existed)):
                 if own is not None:
                     state.remove(own)
@@ -301,9 +337,8 @@ class TurnstileOperations:
                 else:
                     requests.setdefault(path, GetChildren(path, None))
             plan.append((turnstile, claim, own, path))
-        # Only the leader knows whether the session has expired. `sync` reaches it, and plain reads do not.
-        synced, *replies = yield [state.sync, *requests.values()]
-        state.checked(synced, wrote=False)
+        confirmed, *replies = yield [state.confirm, *requests.values()]
+        state.check_confirmed(confirmed)
         found = dict(zip(requests, replies, strict=True))
         queues: dict[str, ClaimQueue] = {}
         statuses: dict[str, ClaimStatus] = {}

@@ -1,0 +1,62 @@
+"""Which etcd cluster a client has joined, and whether that cluster has forgotten what it confirmed. No I/O.
+
+A member that is made anew without its peers founds a cluster of its own, in which every lock is free. So a client joins
+only the cluster that most addresses of its URL belong to, and asks each new connection for its cluster id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ...continuity import Continuity
+from .replies import ResponseHeader
+
+
+class JoinedCluster:
+    """The cluster behind a URL with so many ``addresses``.
+
+    ``id`` is None until the client has joined one. Whenever the cluster is found to have forgotten, ``life`` rises and
+    ``on_forgotten`` is called. ``latest`` has the highest revision and term of this life.
+    """
+
+    def __init__(self, addresses: int, continuity: Continuity) -> None:
+        self.id: int | None = None
+        self.life = 0
+        self.latest = ResponseHeader()
+        self.continuity = continuity
+        self.on_forgotten: Callable[[], None] = lambda: None
+        self._addresses = addresses
+        # Each member's cluster id, and the turn in which it first gave it. A member that is down keeps its vote.
+        self._votes: dict[int, tuple[int, int]] = {}
+
+    def vote(self, member: int, id: int, size: int, turn: int) -> None:
+        """Record that ``member`` is in the cluster ``id`` of ``size`` members, and join that one if it has won.
+
+        ``turn`` counts how often the client has gone on to the next address.
+        """
+        if member not in self._votes or self._votes[member][0] != id:
+            self._votes[member] = id, turn
+        ids = [each for each, _ in list(self._votes.values())]
+        # A client may reach only a few addresses. They are enough if it has tried all others since, and if their
+        # cluster is too large to be a stray member's.
+        is_unopposed = set(ids) == {id} and turn - self._votes[member][1] >= self._addresses
+        if id != self.id and (2 * ids.count(id) > self._addresses or (is_unopposed and 2 * size >= self._addresses)):
+            if self.id is not None:
+                self._forgot("another etcd cluster has taken its place")
+            self.continuity.saw(id)
+            self.id = id
+
+    def check(self, header: ResponseHeader, before: ResponseHeader, wrote: bool) -> None:
+        """Take in the header of a transaction that was sent when ``latest`` was ``before``."""
+        # Transactions are linearizable, so no revision falls. A member that has just caught up by a snapshot may give a
+        # read an old term, but not a write. A restore starts the terms again, even if it raises the revision.
+        if header.revision < before.revision or (wrote and header.term < before.term):
+            self._forgot("etcd has lost its data or was restored from a snapshot")
+        elif header.revision > self.latest.revision or header.term > self.latest.term:
+            self.latest = header
+
+    def _forgot(self, why: str) -> None:
+        self.continuity.lost(why)
+        self.life += 1
+        self.latest = ResponseHeader()
+        self.on_forgotten()
