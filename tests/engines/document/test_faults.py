@@ -171,6 +171,19 @@ def test_an_outage_ends_short_leases_and_a_restart_keeps_long_ones_with_their_qu
     assert waiter.entered().token == queue[1]
 
 
+def test_a_client_from_before_a_restart_without_data_is_no_second_holder(
+    server: Any, connect: Connect, tmp_path: Path
+) -> None:
+    url, backup = server.new_url(), tmp_path / "backup"
+    restart(server, lambda folder: copy(folder, backup))
+    one, other = connect(url, patience_s=60), connect(url, patience_s=60)
+    first = one.lock("x", ttl_s=KEPT_S).acquire()
+    other.ping()
+    restart(server, lambda folder: copy(backup, folder))
+    assert other.lock("x", ttl_s=KEPT_S).try_acquire() is None
+    assert first.state == "HELD"
+
+
 @pytest.mark.parametrize("data", ["none", "older"])
 def test_a_server_that_forgot_a_claim_has_two_holders_until_they_renew_and_tokens_rise(
     data: str, store: str, server: Any, connect: Connect, tmp_path: Path

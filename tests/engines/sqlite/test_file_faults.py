@@ -67,7 +67,8 @@ def test_who_held_and_who_waited_meet_again_in_a_new_file_where_somebody_removed
     pool: ThreadPoolExecutor,
     remove: Callable[[Path], None],
 ) -> None:
-    holder, client, old = start_peer(sqlite_url), connect(sqlite_url), observer(sqlite_url)
+    url = f"{sqlite_url}?recovery_s=0"  # or both would wait for as long as their long leases last
+    holder, client, old = start_peer(url), connect(url), observer(sqlite_url)
     token = holder.write("x", 4.0, "ledger", "gone")
     entering = pool.submit(client.lock("x", ttl_s=60.0).acquire, timeout_s=60)
     eventually(lambda: old.waiters("x") == 1)
@@ -89,6 +90,16 @@ def test_who_held_and_who_waited_meet_again_in_a_new_file_where_somebody_removed
     eventually(lambda: new.waiters("x") == 1)
     holder.signal(signal.SIGKILL)
     entering.result().release()
+
+
+def test_a_client_that_finds_its_file_replaced_lets_nobody_in_at_once(
+    sqlite_url: str, path: Path, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("holdfast.engines.sqlite.database.FILE_CHECK_S", 0.0)
+    client = connect(sqlite_url)
+    client.lock("x").acquire().release()
+    remove_file_and_log(path)
+    assert client.lock("x", ttl_s=300).try_acquire() is None
 
 
 def test_a_file_that_another_programs_replaced_is_left_alone_and_the_own_one_serves_again(

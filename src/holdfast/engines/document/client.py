@@ -192,6 +192,10 @@ class DocumentClient:
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         """Cache a new copy of a queue, and deliver the signals that follow from it."""
         self.observed.least_s = max(0.001, 2 * self._documents.requests.read_s)
+        cached = self._queues.get(key)
+        # Tokens rise even if the queue was deleted in between. Only a read that overlaps another may be older than it.
+        if cached and cached.answered_at < known.asked_at and 0 < _progress(known)[0] < _progress(cached)[0]:
+            self._documents.continuity.lost("it has gone back to an earlier state")
         known = self._queues.keep(key, known)
         self._take_in(key, turnstile, known)
         self._catch_up(key, turnstile, known)

@@ -10,11 +10,11 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from ...continuity import Continuity
 from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ...model import Signal
 from .blocking_inbox import send
 from .contents import RECENT, Format, Known, from_text, to_text
-from .first_use import check_store
 from .requests import Deadline, Requests
 from .steps import Pause, Steps
 from .store import Document
@@ -70,6 +70,7 @@ class Environment(NamedTuple):
     write_every_s: float = 0.0
     waits: bool = False
     """Whether clients block in `DocumentStore.wait`. They prefer `DocumentStore.watch` if there is both."""
+    continuity: Continuity | None = None
 
 
 class Documents:
@@ -77,7 +78,8 @@ class Documents:
 
     def __init__(self, environment: Environment, inbox: str) -> None:
         self.timing = Timing(environment.clock, environment.wall, environment.machine)
-        self.floor = TokenFloor(environment.new_id)
+        self.continuity = environment.continuity or Continuity(environment.clock)
+        self.floor = TokenFloor(environment.new_id, environment.wall, self.continuity)
         self.requests = Requests(environment.clock, environment.random, environment.write_every_s)
         self.ask = self.requests.ask
         self._environment = environment
@@ -89,7 +91,7 @@ class Documents:
     def prepare(self, until: Deadline) -> Steps[None]:
         """Check the backend at its first use, and read its clock if there is no recent reading."""
         if not self._is_ready:
-            yield from check_store(functools.partial(self.ask, until), self._environment.new_id)
+            yield from self.floor.set_up(functools.partial(self.ask, until))
             yield from self.read_clock(until)
             self._is_ready = True
         elif self.timing.is_stale:

@@ -54,6 +54,7 @@ class DocumentEngine:
             check_name(namespace, "namespace")
         self.store = store
         self.namespace = namespace
+        self.continuity = store.continuity
         self.identity = f"{store.identity}#{namespace}"
         self.capabilities = Capabilities(
             engine=store.name,

@@ -5,38 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...contract import LAYOUT
-from ...errors import Unsupported, other_layout
-from .names import LAYOUT_KEY
+from ...errors import Unsupported
 from .steps import Ask, Steps
 from .store import Document
 
 
 def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
-    """Raise an error if the backend has another layout, or if it is empty and does not enforce compare-and-swap."""
-    found: Document | None = yield from ask("read", LAYOUT_KEY)
-    if found is None:
-        if not (yield from _honours_conditions(ask, new_id)):
-            raise Unsupported(
-                "this store does not enforce compare-and-swap (it ignores the condition on conditional "
-                "writes or deletions), so two clients could get the same lock: use another store, or a newer "
-                "release of it"
-            )
-        # Another client may do this first.
-        yield from ask("write", LAYOUT_KEY, layout_text(new_id(), 0), None)
-    else:
-        check_layout(found)
-
-
-def check_layout(found: Document) -> None:
-    """Raise an error unless ``found``, the document `LAYOUT_KEY`, names the layout of this release."""
-    if f'"layout":{LAYOUT},' not in found.text:
-        raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
-
-
-def layout_text(id: str, floor: int) -> str:
-    """Return the document that has the backend's layout and its floor of tokens. ``id`` makes the text unique."""
-    return f'{{"layout":{LAYOUT},"id":"{id}","floor":{floor}}}'
+    """Raise `Unsupported` if the backend does not enforce compare-and-swap."""
+    if not (yield from _honours_conditions(ask, new_id)):
+        raise Unsupported(
+            "this store does not enforce compare-and-swap (it ignores the condition on conditional "
+            "writes or deletions), so two clients could get the same lock: use another store, or a newer "
+            "release of it"
+        )
 
 
 def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:

@@ -92,6 +92,7 @@ class DocumentLink:
             self._store.most_bytes,
             self._store.write_every_s,
             self._store.waits and not self._following.is_possible,
+            self._store.continuity,
         )
         self.operations = LinkOperations(environment, self._namespace, self.inbox, _log_unexpected)
         self._calling: set[int] = set()

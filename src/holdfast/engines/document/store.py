@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, NamedTuple
 
+from ...continuity import Continuity
 from ...contract import Scope
 from ...errors import Unavailable
 from ..common.facts import ServerAccess
@@ -111,6 +113,11 @@ class DocumentStore(ABC):
 
     access: ServerAccess | None = None
     """The backend's hosts, and how secure the connection is, for `holdfast doctor`. None if there is no network."""
+
+    @cached_property
+    def continuity(self) -> Continuity:
+        """Call its method ``lost(why)`` before the first reply from a server that may lack confirmed writes."""
+        return Continuity()
 
     @property
     def where(self) -> str:

@@ -2,15 +2,20 @@
 
 A queue's last token goes with its document. So the backend has one number, the floor, that is at least the last token
 of every deleted queue. It is raised before a deletion, and a queue's first token is above it.
+
+So a client reads the floor before it enters a queue that is missing, and then also sees if the backend has lost data.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from typing import Any
 
-from ...errors import Unavailable
-from .first_use import check_layout, layout_text
+from ...continuity import Continuity
+from ...contract import LAYOUT
+from ...errors import Unavailable, other_layout
+from .first_use import check_store
 from .names import LAYOUT_KEY
 from .steps import Ask, Steps
 from .store import Document
@@ -22,17 +27,38 @@ ATTEMPTS = 3
 class TokenFloor:
     """The floor as one client knows it. It is stored in the document that has the backend's layout."""
 
-    def __init__(self, new_id: Callable[[], str]) -> None:
+    def __init__(self, new_id: Callable[[], str], wall: Callable[[], float], continuity: Continuity) -> None:
         self.token = 0
         self._new_id = new_id
+        self._wall = wall
+        self._continuity = continuity
+        self._fields: dict[str, Any] = {}
+
+    def set_up(self, ask: Ask) -> Steps[None]:
+        """Raise an error if the backend has another layout, or if it is empty and does not enforce compare-and-swap."""
+        if (yield from self.read(ask)) is None:
+            yield from check_store(ask, self._new_id)
+            yield from ask("write", LAYOUT_KEY, self._text(0, None), None)
+            yield from self.read(ask)  # another client may have been first
+        self._continuity.saw(None, max(0.0, self._wall() - self._fields.get("created", 0)))
 
     def read(self, ask: Ask) -> Steps[Document | None]:
         """Bring `token` up to date, and return the document that has it."""
+        before = self._fields  # not after the read, during which another thread may see a newer document
         found: Document | None = yield from ask("read", LAYOUT_KEY)
-        if found is not None:
-            check_layout(found)
-            self.token = max(self.token, json.loads(found.text).get("floor", 0))
+        if found is not None and f'"layout":{LAYOUT},' not in found.text:
+            raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
+        fields: dict[str, Any] = {} if found is None else json.loads(found.text)
+        if before and fields != before and fields.get("floor", 0) <= before.get("floor", 0):
+            # Nobody deletes the document, and each write to it raises the floor.
+            self._continuity.lost("it has lost its data, or has gone back to an earlier state")
+        self._fields, self.token = fields, max(self.token, fields.get("floor", 0))
         return found
+
+    def _text(self, floor: int, found: Document | None) -> str:
+        """Return the document that replaces ``found``. An older release writes no time of creation."""
+        created = self._wall() if found is None else self._fields.get("created", 0)
+        return f'{{"layout":{LAYOUT},"id":"{self._new_id()}","floor":{floor},"created":{created}}}'
 
     def cover(self, ask: Ask, token: int, rather: int) -> Steps[None]:
         """Make sure that the floor is at least ``token``. If that takes a write, raise it to ``rather`` at once."""
@@ -43,7 +69,7 @@ class TokenFloor:
             if token <= self.token:
                 return
             floor = max(token, rather)
-            text, version = layout_text(self._new_id(), floor), None if found is None else found.version
+            text, version = self._text(floor, found), None if found is None else found.version
             if (yield from ask("write", LAYOUT_KEY, text, version)) is not None:
                 self.token = max(self.token, floor)
                 return

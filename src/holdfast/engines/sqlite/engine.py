@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.urls import warn_if_relative
 from ..._util.clock import wall
+from ...continuity import Continuity
 from ...contract import Capabilities, Request
-from ...errors import Misuse
+from ...errors import Misuse, Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from . import cells, clock
 from .links import LongOperation, SqliteLink
@@ -113,6 +114,7 @@ class SqliteEngine:
         """Whether to create the SQLite file if it does not exist. If False, a missing file is
         treated as an empty database.
         """
+        self.continuity = Continuity(lambda: self.clock())  # noqa: PLW0108  # tests replace the clock
         self.system = OperatingSystem(self.path)
         self.clock: Callable[[], float] = clock.now
         self.tokens_us: Callable[[], float] = lambda: wall() * 1e6
@@ -163,7 +165,9 @@ class SqliteEngine:
 
     def process(self) -> SqliteProcess:
         """Return a new client of the file, for one link."""
-        return SqliteProcess(self.system, self.prefix, self.clock, self.tokens_us, self.creates)
+        if self.continuity.recovery_s:
+            raise Unsupported("a SQLite file does not tell its age: leave out recovery_s=")
+        return SqliteProcess(self.system, self.prefix, self.clock, self.tokens_us, self.creates, self.continuity)
 
     def ping(self) -> Request[None]:
         return in_transaction("ping", lambda tx: None)

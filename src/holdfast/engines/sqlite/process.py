@@ -12,6 +12,7 @@ from typing import TypeVar
 from ... import model
 from ..._util.clock import monotonic
 from ..._util.messages import get_logger
+from ...continuity import Continuity
 from ...contract import Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Signal, Turnstile
@@ -46,12 +47,19 @@ class SqliteProcess:
     """
 
     def __init__(
-        self, system: OperatingSystem, prefix: str, clock: Clock, tokens_us: Clock, creates: bool = True
+        self,
+        system: OperatingSystem,
+        prefix: str,
+        clock: Clock,
+        tokens_us: Clock,
+        creates: bool,
+        continuity: Continuity,
     ) -> None:
         self.inbox = system.new_inbox()
         self._system = system
         self._path = system.path
         self._prefix = prefix
+        self._continuity = continuity
         self._clock = clock
         self._tokens_us = tokens_us
         self._folder = system.folder
@@ -219,6 +227,7 @@ class SqliteProcess:
         with self._opening:
             if self._file == self._database.file:
                 return
+            self._continuity.lost("its file was removed or replaced")
             self._file = self._database.file
             try:
                 if self._liveness_lock is not None and not self._liveness_lock.exists:

@@ -189,6 +189,10 @@ class TurnstileTransaction(ClaimsTransaction):
             self.watches.append((address, Signal(model.NUDGE, claim.id), None))
             return ClaimStatus(State.GONE)
         token, inbox = row
+        if claim.inbox not in ("", self.inbox):
+            # A second renewer's request may come after its program has detached the lease. Giving the claim back to
+            # that program would end it when the program exits, under whoever has attached it.
+            claim = claim._replace(inbox=inbox)
         self.db.execute(
             "UPDATE claim SET ends = ?, inbox = ? WHERE turnstile = ? AND token = ?",
             (self.now + claim.ttl_s, claim.inbox, address, token),

@@ -41,6 +41,15 @@ def test_a_client_of_the_users_keeps_its_settings_and_stays_open(client: Any) ->
     assert client.shop.locks.count_documents({}) > 0
 
 
+@pytest.mark.parametrize(("option", "heartbeat_s"), [("", 2), ("&HeartbeatFrequencyMS=7000", 7)])
+def test_a_hung_server_is_given_up_within_seconds_unless_the_url_says_otherwise(
+    mongodb_url: str, option: str, heartbeat_s: int
+) -> None:
+    with contextlib.closing(stores.MongoStore(mongodb_url + option)) as store:
+        options = store._documents().database.client.options
+        assert (options.heartbeat_frequency, options.pool_options.connect_timeout) == (heartbeat_s, 2)
+
+
 def test_the_server_deletes_documents_that_nobody_needs_any_more(client: Any) -> None:
     store = stores.MongoStore(client, "cleaning")
     with holdfast.connect(store) as hf, hf.lock("x", ttl_s=3600) as lease:

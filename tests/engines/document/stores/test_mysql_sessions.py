@@ -132,6 +132,33 @@ def test_a_password_need_not_be_ascii(sql: Sql, account: Account, password: str,
         hf.lock("x").acquire()
 
 
+@pytest.mark.parametrize("block", ["SELECT * FROM {} FOR UPDATE", "LOCK TABLES {} WRITE"])
+def test_writes_that_were_given_up_do_not_stay_blocked_on_the_server(
+    sql: Sql, account: Account, mysql_session: MySqlServer, block: str
+) -> None:
+    with contextlib.closing(MySqlStore(account.url)) as store, administrator(mysql_session) as blocker:
+        version = store.write("x", "1", None, 60)
+        blocker("BEGIN")
+        blocker(block.format(f"{account.name}.holdfast"))
+        for _ in range(3):
+            with pytest.raises((OutcomeUnknown, Unavailable)):
+                store.write("x", "2", version, 0.1)
+        store.close()
+        eventually(lambda: not account.connections(), 30)
+
+
+@pytest.mark.parametrize("server_id", [1, 2])
+def test_after_a_failover_to_another_server_nobody_is_let_in_at_once(
+    sql: Sql, account: Account, server_id: int
+) -> None:
+    with global_settings(sql, server_id=1), holdfast.connect(account.url, patience_s=30) as client:
+        client.ping()
+        sql("SET GLOBAL server_id = %s", server_id)
+        for id in account.connections():
+            sql("KILL %s", id)
+        assert (client.lock("x", ttl_s=300).try_acquire() is None) is (server_id != 1)
+
+
 @pytest.mark.parametrize("is_idle", [True, False])
 def test_a_client_leaves_a_primary_that_has_become_read_only(
     sql: Sql, account: Account, monkeypatch: pytest.MonkeyPatch, is_idle: bool

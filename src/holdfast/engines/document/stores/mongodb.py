@@ -39,6 +39,9 @@ log = get_logger("holdfast.mongodb")
 SILENCE_MS = 20_000
 """The timeout of sockets. Even an idle change stream replies more often."""
 
+MONITORING = {"heartbeatFrequencyMS": 2000, "connectTimeoutMS": 2000}
+"""Unless the URL has them. PyMongo ends the calls to a hung server after their sum, which by default is 30 s."""
+
 REFUSED = (13, 18, 8000)
 """The MongoDB error codes for a missing permission or a failed login."""
 
@@ -145,6 +148,8 @@ class MongoStore(DocumentStore):
             with pymongo.timeout(timeout_s):
                 yield self._documents()
         except PyMongoError as error:
+            if (client := self._client) is not None and client.topology_description.has_known_servers:
+                self.continuity.is_reached = True  # members answer, though none may be the primary
             raise _converted(error, writes) from error
 
     def _documents(self, *, opens: bool = True) -> Any:
@@ -154,7 +159,9 @@ class MongoStore(DocumentStore):
                 if self._is_closed and not opens:
                     raise Unavailable("the connections to MongoDB were closed")
                 self._is_closed = False
-                self._client = pymongo.MongoClient(self._url, socketTimeoutMS=SILENCE_MS, appname="holdfast")
+                url = self._url.lower()
+                unset: dict[str, Any] = {name: ms for name, ms in MONITORING.items() if f"{name.lower()}=" not in url}
+                self._client = pymongo.MongoClient(self._url, socketTimeoutMS=SILENCE_MS, appname="holdfast", **unset)
             database, collection = self._names
             return self._client[database].get_collection(
                 collection,

@@ -26,6 +26,8 @@ from ...store import Throttled
 SESSION = (
     # PyMySQL's own `autocommit` goes by a flag in the login's reply, which MySQL sets even if autocommit is off.
     "SET autocommit = 1, time_zone = '+00:00', sql_mode = 'TRADITIONAL', sql_select_limit = 9999, sql_big_selects = 1",
+    # A statement that waits for a lock does not notice that its client has given up, and would keep its connection.
+    "SET innodb_lock_wait_timeout = 1, lock_wait_timeout = 1",
     # READ UNCOMMITTED shows writes that may be rolled back, and READ COMMITTED fails with binlog_format=STATEMENT.
     "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
 )
@@ -112,10 +114,21 @@ class MySqlConnection:
         try:
             for statement in SESSION:
                 self.send(statement, (), timeout_s)
-            names = ("read_only", *(name for name, _ in CLUSTERS))
+            names = (
+                "read_only",
+                "server_id",
+                "server_uuid",
+                "group_replication_group_name",
+                *(name for name, _ in CLUSTERS),
+            )
             found = dict(self.send(f"SHOW VARIABLES WHERE Variable_name IN {names}", (), timeout_s)[1])
             self.is_read_only = found.get("read_only", "OFF") != "OFF"
             self.is_cluster = False
+            self.server = found.get("group_replication_group_name") or (
+                found.get("server_id"),
+                found.get("server_uuid"),
+            )
+            """What the servers that have all of each other's confirmed writes have in common, except on Galera."""
             for variable in CLUSTERS.keys() & found.items():
                 self.is_cluster = True
                 self.send(CLUSTERS[variable], (), timeout_s)

@@ -64,6 +64,7 @@ class MySqlStore(DocumentStore):
             self.access = ServerAccess((host,), has_login, has_tls, is_checked)
         self._pool = self._new_pool()
         self._is_cluster = False
+        self._server: object = None
 
     def _new_pool(self) -> ShrinkingPool:
         return ShrinkingPool(self._connect, f"MySQL at {self.where}")
@@ -162,6 +163,12 @@ class MySqlStore(DocumentStore):
     def _connect(self, timeout_s: float) -> MySqlConnection:
         connection = MySqlConnection(self._settings, self.where, self.table, timeout_s)
         self._is_cluster |= connection.is_cluster
+        self.continuity.is_reached = True
+        if not connection.is_read_only and not connection.is_cluster:
+            # Even semi-synchronous replication turns asynchronous after a timeout.
+            if self._server not in (None, connection.server):
+                self.continuity.lost("another server has become the primary")
+            self._server = connection.server
         return connection
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks:

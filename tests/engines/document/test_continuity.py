@@ -1,0 +1,65 @@
+"""A client that finds that its store has forgotten lets nobody in early, and one that only sees it change does."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import holdfast
+from holdfast.engines.document.stores.memory import MemoryStore
+from holdfast.model import Turnstile
+
+
+def connect(store: MemoryStore) -> Any:
+    """Return a client that shares only the documents with the other clients of ``store``."""
+    own = MemoryStore(waits=False)
+    own._documents, own._versions = store._documents, store._versions
+    return holdfast.connect(own)
+
+
+def is_let_in(client: Any) -> bool:
+    lease = client.lock("x", ttl_s=300).try_acquire()
+    if lease is not None:
+        lease.release()
+    return lease is not None
+
+
+@pytest.mark.parametrize("is_set_up_again", [False, True])
+def test_a_store_that_has_lost_all_documents_lets_nobody_in(is_set_up_again: bool) -> None:
+    store = MemoryStore()
+    with connect(store) as client, connect(store) as newcomer:
+        client.ping()
+        store._documents.clear()
+        if is_set_up_again:
+            newcomer.ping()
+        assert not is_let_in(client)
+
+
+def test_a_queue_that_has_gone_back_lets_nobody_in() -> None:
+    store = MemoryStore()
+    with connect(store) as client:
+        assert is_let_in(client)
+        backup = dict(store._documents)
+        assert is_let_in(client)
+        store._documents.update(backup)
+        assert not is_let_in(client)
+
+
+def test_a_queue_that_another_client_has_deleted_is_no_loss() -> None:
+    store = MemoryStore()
+    with connect(store) as client, connect(store) as other:
+        assert is_let_in(client)
+        link = other._engine.blocking_link()
+        assert link.call(other._engine.forget(Turnstile("lock", "x", 1)), 60)
+        link.close()
+        assert is_let_in(client)
+
+
+@pytest.mark.parametrize(("recovery_s", "is_young"), [(600.0, True), (1e-6, False)])
+def test_with_recovery_s_a_new_client_waits_on_a_young_store(recovery_s: float, is_young: bool) -> None:
+    store = MemoryStore()
+    with connect(store) as first, connect(store) as second:
+        first.ping()
+        second._engine.continuity.recovery_s = recovery_s
+        assert is_let_in(second) is not is_young
