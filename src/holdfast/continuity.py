@@ -39,6 +39,8 @@ class Continuity:
         self.recovery_s: float | None = None
         self.is_reached = False
         """Whether a server of the deployment has ever accepted this client. From then on, the address is not wrong."""
+        self.signals_admit = True
+        """If False, a waiter that is signalled its admission asks the engine, because only a reply can be confirmed."""
         self._now = now
         self._lives: dict[Hashable, Hashable] = {}
         self._losses: dict[tuple[Hashable, float], _Loss] = {}

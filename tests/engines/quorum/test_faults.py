@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from holdfast import OutcomeUnknown, Unavailable
+from holdfast import AcquireTimeout, OutcomeUnknown, Unavailable
 from holdfast.lab.proxy import TcpProxy, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import SYNCED, QuorumServers, url_of
@@ -144,6 +144,23 @@ def test_a_majority_that_restarted_empty_inside_a_lease_lets_nobody_in_before_it
     assert lease.remaining_s <= 0
     assert second.token > lease.token
     second.release()
+
+
+@pytest.mark.parametrize("restarted", [2, 5])
+def test_where_no_node_remembers_the_longest_lease_a_client_that_knew_them_or_has_recovery_s_waits(
+    forgetful: QuorumServers, connect: Connect, restarted: int
+) -> None:
+    client = connect(forgetful.url, patience_s=30.0)
+    client.lock("x", ttl_s=0.05, renew=False).try_acquire()
+    for server in forgetful.servers[:restarted]:
+        server.restart()
+    connect(forgetful.url, patience_s=30.0).lock("other", ttl_s=5).acquire(timeout_s=60).release()  # it readmits them
+    if restarted == 2:
+        client.lock("x", ttl_s=600).acquire(timeout_s=60).release()
+        return
+    for one in (client, connect(f"{forgetful.url}?recovery_s=600", patience_s=30.0)):
+        with pytest.raises(AcquireTimeout):
+            one.lock("x", ttl_s=600).acquire(timeout_s=1)
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import re
 import threading
 from binascii import crc_hqx
 from collections.abc import Callable, Iterator
@@ -28,7 +29,7 @@ from holdfast.model import Claim, Signal, Turnstile  # noqa: E402
 from tests.support.client_control import set_patience  # noqa: E402
 from tests.support.least_privilege import as_user, can_do_everything, make_redis_user  # noqa: E402
 from tests.support.observer import Observer  # noqa: E402
-from tests.support.redis_live import Waiter, renewed  # noqa: E402
+from tests.support.redis_live import LiveRedis, Waiter, renewed  # noqa: E402
 
 pytestmark = [pytest.mark.live]
 
@@ -106,6 +107,28 @@ class Move:
 
 
 # -- slots that move
+
+
+def test_scripts_touch_only_the_keys_that_they_declare(server: LiveRedis) -> None:
+    """While a slot moves, a script could create any other key on both nodes, and MIGRATE then fails with BUSYKEY."""
+    with server.client.monitor() as monitor:
+        can_do_everything(server.url)
+        with holdfast.connect(server.url) as client:
+            for ttl_s in (20, 30, 40):
+                with client.lock("reused", ttl_s=ttl_s) as lease, client.semaphore("permits", 2):
+                    renewed(lease, client)
+        server.client.echo("the end")
+        declared, touched = set[str](), 0
+        for seen in iter(lambda: monitor.connection.read_response().decode(errors="replace"), None):
+            if '"the end"' in seen:
+                break
+            keys = set(re.findall(r'"(holdfast:\{.*?)"', seen))
+            if " lua] " not in seen:
+                declared = keys
+            elif "PUBLISH" not in seen:
+                assert keys <= declared, seen
+                touched += len(keys)
+    assert touched > 100
 
 
 def test_the_user_of_the_guide_to_least_privilege_can_do_everything(

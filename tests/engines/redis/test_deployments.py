@@ -18,7 +18,7 @@ from holdfast.engines.redis.deployments import (
     deployment_at,
     split_acks,
 )
-from holdfast.engines.redis.slots import SlotMap, load_slots, route, slot_of
+from holdfast.engines.redis.slots import CLUSTER_SLOTS, SlotMap, load_slots, route, slot_of
 from holdfast.errors import Misuse, Unavailable
 
 A, B, C = ("a", 1), ("b", 2), ("c", 3)
@@ -77,7 +77,7 @@ def test_tls_is_asked_for_by_the_scheme(scheme: str, asynchronous: bool) -> None
         ("redis+cluster://h1?ssl=true", "for TLS, write rediss in place of redis"),
         ("rediss+cluster://h1?ssl=true", "it has no option ssl$"),
         ("rediss+cluster://h1?ssl_cert_reqs=CERT_MAYBE", "must be required, optional or none"),
-        ("redis://h1?wait_replicas=0", "wait_replicas"),
+        ("redis://h1?wait_replicas=-1", "wait_replicas"),
         ("redis://h1?wait_replicas=1&wait_timeout_s=soon", "wait_timeout_s"),
     ],
 )
@@ -115,7 +115,7 @@ def loaded(*owners: Any) -> SlotMap:
 
 
 def test_a_redirection_is_followed_and_remembered() -> None:
-    slots, body = loaded(A), call("foo")
+    slots, body = loaded(B, A), call("foo")
     operation = route(slots, [body])
     assert [batch.node for batch in next(operation)] == [A]
     assert [batch.node for batch in operation.send([[ErrorReply("MOVED 12182 b:2")]])] == [B]
@@ -123,6 +123,13 @@ def test_a_redirection_is_followed_and_remembered() -> None:
         operation.send([[7]])
     assert done.value.value == [7]
     assert slots.owner(12182) == B
+
+
+def test_a_redirection_to_a_node_that_was_no_primary_reloads_the_whole_map() -> None:
+    operation = route(loaded(A), [call("foo")])
+    next(operation)
+    (batch,) = operation.send([[ErrorReply("MOVED 12182 b:2")]])
+    assert batch.bodies == [CLUSTER_SLOTS]
 
 
 def load(slots: SlotMap, maps: dict[Any, Any]) -> list[Any]:
@@ -178,14 +185,14 @@ def test_a_cluster_may_have_several_databases() -> None:
 
 @pytest.mark.parametrize("address", [":7", "?:7"])
 def test_a_redirection_without_a_host_stays_on_the_host(address: str) -> None:
-    operation = route(loaded(A), [call("foo")])
+    operation = route(loaded(("a", 7), A), [call("foo")])
     next(operation)
     assert [batch.node for batch in operation.send([[ErrorReply(f"MOVED 12182 {address}")]])] == [("a", 7)]
 
 
 def test_a_redirection_to_the_same_address_is_followed_over_a_new_connection() -> None:
     """Several servers share one name, as behind a load balancer."""
-    operation = route(loaded(A), [call("foo")])
+    operation = route(loaded(B, A), [call("foo")])
     (first,) = next(operation)
     (second,) = operation.send([[ErrorReply("MOVED 12182 a:1")]])
     (third,) = operation.send([[ErrorReply("MOVED 12182 b:2")]])
@@ -193,7 +200,7 @@ def test_a_redirection_to_the_same_address_is_followed_over_a_new_connection() -
 
 
 def test_redirections_without_end_are_unavailable() -> None:
-    operation = route(loaded(A), [call("foo")])
+    operation = route(loaded(B, A), [call("foo")])
     next(operation)
     for _ in range(4):
         operation.send([[ErrorReply("MOVED 12182 b:2")]])

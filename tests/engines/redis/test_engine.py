@@ -305,7 +305,7 @@ def test_keys_vanish_by_themselves_and_that_of_the_last_token_last(user: User, s
     permit = Turnstile("semaphore", "one", 1)
     first = [user.enter("forgotten", turnstile, ttl_s=0.05) for turnstile in (LOCK, permit)]
     lock, last = b"holdfast:{:lock:one}:h", b"holdfast:{:}:t"
-    eventually(lambda: set(server.client.keys("holdfast:*")) == {lock, last})
+    eventually(lambda: set(server.client.keys("holdfast:*")) == {lock, last, b"holdfast:{:}:marker"})
     assert 0 < server.client.ttl(lock) <= 81  # for a minute after it was used
     assert 86_000 < server.client.ttl(last) <= 86_400
     server.client.delete(lock)
@@ -322,15 +322,18 @@ def test_every_key_of_a_used_turnstile_expires(user: User, server: Server, kind:
     user.renew("c", turnstile=turnstile)
     assert all(server.client.pttl(key) > 0 for key in server.client.keys("*"))
     user.leave("c", turnstile)
-    assert {key[-3:] for key in server.client.keys("*")} == {b"}:t", b"}:h" if kind == "lock" else b"x:b"}
+    assert {key[-3:] for key in server.client.keys("*") if not key.endswith(b":marker")} == {
+        b"}:t",
+        b"}:h" if kind == "lock" else b"x:b",
+    }
 
 
-def test_names_that_are_used_once_leave_only_the_key_that_they_share(user: User, server: Server) -> None:
+def test_names_that_are_used_once_leave_only_the_keys_that_they_share(user: User, server: Server) -> None:
     for number in range(20):
         turnstile = Turnstile("lock", f"once {number}", 1)
         user.enter("a", turnstile)
         user.leave("a", turnstile)
-    assert server.client.keys("*") == [b"holdfast:{:}:t"]
+    assert sorted(server.client.keys("*")) == [b"holdfast:{:}:marker", b"holdfast:{:}:t"]
 
 
 def test_a_new_queue_inherits_nothing_from_keys_that_outlived_their_hash(user: User, server: Server) -> None:

@@ -186,7 +186,7 @@ def test_the_fast_path_for_a_new_name_stores_what_the_full_script_stores(
             for key, value in zip(keys[1:], (last_token, own_last_token), strict=True):
                 if value:
                     client.set(key, value)
-            reply = client.eval(lock_scripts.ENTER_LOCK.source, 2, *keys[:2], "id", "100000.5", "record", way, 180000)
+            reply = client.eval(lock_scripts.ENTER_LOCK.source, 3, *keys, "id", "100000.5", "record", way, 180000)
             # The keys expire by the real clock, so the test only asks whether they outlive the lease.
             lives = [client.pttl(key) > 100_000 for key in keys]
             outcomes.append((reply, client.hgetall(keys[0]), client.mget(keys[1:]), lives))

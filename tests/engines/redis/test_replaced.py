@@ -75,7 +75,8 @@ def test_a_lock_stays_held_at_the_next_primary_and_can_be_released_there(
     names[0].fail_over()
     assert other.lock("x").try_acquire() is None
     lease.release()
-    following = holder.lock("x", ttl_s=60).acquire()
+    following = holder.lock("x", ttl_s=2).acquire()  # after a promotion, this waits for its TTL
+    following.extend(60)
     assert following.token > lease.token
     assert other.lock("x").try_acquire() is None
     following.release()

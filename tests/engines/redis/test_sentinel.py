@@ -115,7 +115,7 @@ def test_a_holder_is_unsure_while_there_is_no_primary_and_held_again_by_the_next
 def test_a_claim_that_did_not_reach_the_next_primary_is_told_lost_and_its_cell_refuses_it(
     patient: SentinelDeployment, connect: Connect
 ) -> None:
-    client, other = connect(patient.url), connect(patient.url)
+    client, other = connect(patient.url), connect(f"{patient.url}?recovery_s=0")
     kept = client.lock("kept", ttl_s=60).acquire()
     kept_cell = client.cell("kept").open(kept)
     eventually(patient.has_caught_up)
@@ -137,6 +137,22 @@ def test_a_claim_that_did_not_reach_the_next_primary_is_told_lost_and_its_cell_r
     kept_cell.put(b"still ours")
     following.release()
     kept.release()
+
+
+@pytest.mark.slow
+def test_after_a_failover_that_lost_a_claim_even_a_new_client_waits_until_its_lease_is_over(
+    patient: SentinelDeployment, connect: Connect
+) -> None:
+    client = connect(patient.url)
+    client.lock("earlier").acquire().release()
+    eventually(patient.has_caught_up)
+    cut_off(patient)
+    lease = client.lock("x", ttl_s=10, renew=False).acquire()
+    old = patient.primary
+    old.kill()
+    fail_over(patient, old)
+    connect(patient.url).lock("x", ttl_s=10).acquire(timeout_s=60).release()
+    assert not lease.is_held
 
 
 @pytest.mark.slow
@@ -175,7 +191,7 @@ def test_a_planned_failover_under_contention_lets_nobody_in_twice(
 def test_a_primary_that_comes_back_from_a_pause_gets_no_call_of_ours(
     deployment: SentinelDeployment, connect: Connect, observer: Look
 ) -> None:
-    idle, holder, other = connect(deployment.url), connect(deployment.url), connect(deployment.url)
+    idle, holder, other = (connect(f"{deployment.url}?recovery_s=0") for _ in range(3))
     idle.lock("y").acquire().release()  # connected, and then silent all the while
     lease = holder.lock("x", ttl_s=1.5).acquire()
     eventually(deployment.has_caught_up)
@@ -208,7 +224,7 @@ def test_a_demoted_primary_is_left_and_the_next_one_found(patient: SentinelDeplo
     eventually(patient.has_caught_up)
     fail_over(patient, patient.primary)
     lease.release()
-    client.lock("x").acquire(timeout_s=60).release()
+    client.lock("y", ttl_s=3).acquire(timeout_s=60).release()
 
 
 # -- replicas' acknowledgements

@@ -11,8 +11,9 @@ pytest.importorskip("redis")
 from holdfast._transport.operations import run
 from holdfast._transport.redis.protocol import ErrorReply
 from holdfast.engines.redis.deployments import SentinelAddresses, deployment_at
-from holdfast.engines.redis.sentinel import ROLE_AND_PING, Answer, PrimarySearch, ServerQuery, first_reply
-from holdfast.errors import Unavailable
+from holdfast.engines.redis.sentinel import ROLE_AND_PING, PrimarySearch
+from holdfast.engines.redis.witness import Query, Replaced
+from holdfast.errors import OutcomeUnknown, Unavailable
 
 
 class Connection:
@@ -31,32 +32,45 @@ class Servers:
         self.named_by = named_by
         self.roles = roles
         self.pings: dict[str, Any] = {}
+        self.states: dict[str, dict[str, str]] = {}
+        self.asked: list[str] = []
         self.opened: list[Connection] = []
         addresses = deployment_at(f"redis+sentinel://{','.join(named_by)}/main", asynchronous=False)
         assert isinstance(addresses, SentinelAddresses)
         self.search = PrimarySearch(addresses)
 
-    def ask(self, query: ServerQuery) -> Answer:
+    def ask(self, query: Query) -> list[Any]:
+        assert query.server is not None
         where = query.server.where
-        if where not in (self.roles if query.commands == ROLE_AND_PING else self.named_by):
-            return None, Unavailable(f"{where} is down")
-        self.opened.append(Connection(where))
-        if query.commands == ROLE_AND_PING:
-            return self.opened[-1], first_reply([[self.roles[where]], self.pings.get(where, b"PONG")])
-        return self.opened[-1], self.named_by[where].encode().split(b":")
+        self.asked.append(where)
+        if query.bodies is ROLE_AND_PING:
+            if where not in self.roles:
+                return [None, Unavailable(f"{where} is down")]
+            self.opened.append(Connection(where))
+            return [self.opened[-1], [self.roles[where]], self.pings.get(where, b"PONG")]
+        if not self.named_by[where]:
+            return [Unavailable(f"{where} is down")] * 2
+        host, port = self.named_by[where].split(":")
+        state = {"ip": host, "port": port, "flags": "master", "config-epoch": "1", "num-slaves": "1"}
+        state |= self.states.get(where, {})
+        return [[word.encode() for pair in state.items() for word in pair], [host.encode(), port.encode()]]
 
-    def find(self, known: str = "") -> str:
+    def find(self) -> str:
         """Find the primary. All connections are closed but the one to it."""
-        self.opened = []
-        connection: Connection = run(self.search.operation(known), self.ask)
+        self.opened, self.asked = [], []
+        connection: Connection = run(self.search.operation(), self.ask)
         assert [one for one in self.opened if not one.closed] == [connection]
         return connection.where
+
+    def vouch(self, where: str) -> type:
+        self.asked = []
+        return type(run(self.search.vouch(where), self.ask))
 
 
 def test_a_server_that_is_down_or_a_replica_is_passed_over() -> None:
     servers = Servers({"s1:1": "down:1", "s2:1": "b:1", "s3:1": "a:1"}, {"a:1": b"master", "b:1": b"slave"})
     assert servers.find() == "a:1"
-    assert [one.where for one in servers.opened] == ["s1:1", "s2:1", "s3:1", "b:1", "a:1"]
+    assert servers.asked == ["s1:1", "s2:1", "s3:1", "down:1", "b:1", "a:1"]
 
 
 def test_a_primary_that_still_loads_its_data_is_passed_over() -> None:
@@ -78,7 +92,7 @@ def test_a_sentinel_that_missed_a_failover_is_outvoted() -> None:
     servers = Servers({"s1:1": "old:1", "s2:1": "new:1", "s3:1": "new:1"}, {"old:1": b"master", "new:1": b"master"})
     assert servers.find() == "new:1"
     assert servers.find() == "new:1"
-    assert [one.where for one in servers.opened] == ["s2:1", "s3:1", "new:1"]
+    assert servers.asked == ["s2:1", "s3:1", "new:1"]
 
 
 def test_what_the_only_sentinel_knows_that_heard_of_a_failover_is_tried() -> None:
@@ -89,8 +103,8 @@ def test_what_the_only_sentinel_knows_that_heard_of_a_failover_is_tried() -> Non
 def test_the_sentinel_that_knew_the_primary_is_asked_first_the_next_time() -> None:
     servers = Servers({"s1:1": "b:1", "s2:1": "a:1"}, {"a:1": b"master", "b:1": b"slave"})
     servers.find()
-    servers.find(known="a:1")
-    assert [one.where for one in servers.opened] == ["s2:1", "a:1"]
+    servers.find()
+    assert servers.asked[0] == "s2:1"
 
 
 def test_without_a_primary_every_connection_is_closed_and_the_error_names_what_was_found() -> None:
@@ -98,4 +112,37 @@ def test_without_a_primary_every_connection_is_closed_and_the_error_names_what_w
     with pytest.raises(Unavailable, match="s1:1 names b:1, which is a replica"):
         servers.find()
     assert all(one.closed for one in servers.opened)
-    assert servers.search.answered
+
+
+OLDER, BUSY, DOWN = {"config-epoch": "0"}, {"flags": "master,failover_in_progress"}, {"flags": "s_down,master"}
+
+
+@pytest.mark.parametrize(
+    ("named", "states", "verdict"),
+    [
+        pytest.param("aaa", {}, type(None), id="all agree"),
+        pytest.param("aa-", {}, type(None), id="one is away"),
+        pytest.param("baa", {"s0:1": OLDER}, type(None), id="one has missed the failover to it"),
+        pytest.param("aaa", {"s2:1": BUSY | {"ip": "b"}}, type(None), id="the failover to it is being finished"),
+        pytest.param("a--", {}, OutcomeUnknown, id="cut off with one"),
+        pytest.param("aaa", {"s2:1": BUSY}, OutcomeUnknown, id="the last has begun a failover"),
+        pytest.param("aaa", {"s0:1": DOWN, "s1:1": DOWN}, OutcomeUnknown, id="most cannot reach it"),
+        pytest.param("aab", {"s0:1": OLDER, "s1:1": OLDER}, Replaced, id="most have missed the failover from it"),
+    ],
+)
+def test_sentinels_vouch_only_for_a_primary_whose_replacement_has_not_begun(
+    named: str, states: dict[str, dict[str, str]], verdict: type
+) -> None:
+    servers = Servers({f"s{n}:1": "" if one == "-" else f"{one}:1" for n, one in enumerate(named)}, {})
+    servers.states = states
+    assert servers.vouch("a:1") is verdict
+
+
+def test_a_silent_sentinel_is_asked_again_only_if_the_others_are_too_few(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("holdfast.engines.redis.sentinel.SILENT_S", 3600.0)
+    servers = Servers({"s1:1": "", "s2:1": "a:1", "s3:1": "a:1"}, {})
+    servers.vouch("a:1")
+    servers.vouch("a:1")
+    assert servers.asked == ["s2:1", "s3:1"]
+    servers.named_by |= {"s1:1": "a:1", "s2:1": ""}
+    assert servers.vouch("a:1") is type(None)

@@ -7,6 +7,7 @@ itself, because redis-py would spend as much time on a request as the server doe
 from __future__ import annotations
 
 import importlib
+import math
 import re
 from collections.abc import Iterable, Sequence
 from functools import cache
@@ -118,6 +119,14 @@ class WaitCommand(bytes):
     __slots__ = ()
 
 
+def wait_command(replicas: int, timeout_s: float) -> WaitCommand:
+    # Round up, because WAIT with 0 waits for ever.
+    return WaitCommand(pack("WAIT", str(replicas), str(math.ceil(timeout_s * 1000))))
+
+
+ASKING = pack("ASKING")
+
+
 def pack_body(body: ScriptCall | bytes) -> bytes:
     return body.by_sha() if isinstance(body, ScriptCall) else body
 
@@ -139,8 +148,8 @@ def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
         if other := following(bodies[i], reply):
             bodies[i] = other
             again.append(i)
-        elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again and again[-1] == i - 1):
-            # WAIT applies to the request before it, so it is resent with that.
+        elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again):
+            # WAIT applies to the requests before it, so it is resent with them.
             again.append(i)
     return again
 

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
 from ..._transport.redis.target import RedisTarget
+from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import Misuse, Unsupported
 from ...model import Turnstile
@@ -53,13 +54,14 @@ class AsyncQuorumLink:
 
     lifeline = None
 
-    def __init__(self, targets: list[RedisTarget]) -> None:
+    def __init__(self, targets: list[RedisTarget], continuity: Continuity) -> None:
         self._targets = targets
+        self._continuity = continuity
         self._start()
 
     def _start(self) -> None:
         self.inbox = secrets.token_hex(8)
-        self._nodes = QuorumNodes(self._targets)
+        self._nodes = QuorumNodes(self._targets, continuity=self._continuity)
         self._connections = AsyncNodeConnections(self._nodes)
         self._calls = AsyncQuorumCalls(self._nodes, self._connections, _AsyncioTasks())
         self._subscribers = AsyncQuorumSubscribers(self._targets, self.inbox)

@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk
+from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
 from ...errors import Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, State, Turnstile
@@ -89,16 +90,17 @@ class QuorumEngine:
         self.targets = targets_at(url, asynchronous=False)
         warn_if_even(len(self.targets))
         self.identity = f"quorum:{','.join(sorted(target.identity for target in self.targets))}#{namespace}"
+        self.continuity = Continuity()
         self._namespace = namespace
         self._attempts = itertools.count(1)
         self._waiting: set[str] = set()  # the ids of this client's claims that are still waiting
         self._tokens: OrderedDict[str, int] = OrderedDict()  # by the id of each admitted claim
 
     def blocking_link(self) -> BlockingLink:
-        return QuorumLink(self.targets)
+        return QuorumLink(self.targets, self.continuity)
 
     def async_link(self) -> AsyncLink:
-        return AsyncQuorumLink(targets_at(self._url, asynchronous=True))
+        return AsyncQuorumLink(targets_at(self._url, asynchronous=True), self.continuity)
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda nodes: run_on_majority("ping", nodes.size, READMISSION.state))

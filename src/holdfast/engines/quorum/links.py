@@ -14,6 +14,7 @@ from ..._transport.redis.nodes.group import PROGRESS
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
 from ..._util.interruptions import raise_interruption
+from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unsupported
 from ...model import Turnstile
@@ -36,13 +37,14 @@ class QuorumLink:
 
     lifeline = None
 
-    def __init__(self, targets: list[RedisTarget]) -> None:
+    def __init__(self, targets: list[RedisTarget], continuity: Continuity) -> None:
         self._targets = targets
+        self._continuity = continuity
         self._start()
 
     def _start(self) -> None:
         self.inbox = secrets.token_hex(8)
-        self._nodes = nodes = QuorumNodes(self._targets)
+        self._nodes = nodes = QuorumNodes(self._targets, continuity=self._continuity)
         self._pool = ConnectionPool(MAX_CONNECTIONS, lambda timeout_s: NodeConnections(nodes), "the quorum's nodes")
         self._calls: list[tuple[str, object]] = []  # each with its claim's id, in the order of their coming
         self._subscribers = QuorumSubscribers(self._targets, self.inbox)

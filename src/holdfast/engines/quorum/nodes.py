@@ -13,6 +13,7 @@ from ..._transport.redis.target import RedisTarget, target_at
 from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ..._util.messages import get_logger
+from ...continuity import Continuity
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from ...model import NEVER_S, CellReply
@@ -98,6 +99,8 @@ class QuorumNode:
         self.error: HoldfastError = Unavailable(
             f"no connection to Redis at {target.where} yet: the first attempt to connect has not finished"
         )
+        self.forgot_at = -NEVER_S
+        """When it was last started, if it may have lost claims by that."""
         self._now, self._random = now, random
         self._failures = 0
         self._connect_at = 0.0
@@ -134,7 +137,9 @@ class QuorumNodes(NodeGroup[int]):
         targets: Sequence[RedisTarget],
         now: Callable[[], float] = monotonic,
         random: Callable[[], float] = chance.random,
+        continuity: Continuity | None = None,
     ) -> None:
+        self._continuity = continuity or Continuity(now)
         self.now, self.random = now, random
         self.all = [QuorumNode(target, now, random) for target in targets]
         self.size = len(targets)
@@ -164,7 +169,25 @@ class QuorumNodes(NodeGroup[int]):
                     f"{other.target.where} and {self.all[node].target.where} are the same server; each node "
                     "of a quorum must be a separate server"
                 )
+        self._notice_restart(self.all[node], identity)
         self.all[node].connected(identity)
+
+    def _notice_restart(self, node: QuorumNode, identity: ServerIdentity) -> None:
+        """Report if a majority may have lost its data.
+
+        Then no node may be left that knows the longest TTL, and a new client would readmit them all at once.
+        """
+        self._continuity.is_reached = True
+        if node.identity is None:
+            may_have_forgotten = bool(self._continuity.recovery_s)
+        else:
+            may_have_forgotten = identity.run_id != node.identity.run_id and not identity.is_synced
+        if may_have_forgotten:
+            node.forgot_at = self.now() - identity.uptime_s
+            # A lease from after this time is still on a majority, or on a node that makes the others sit out.
+            at = sorted(one.forgot_at for one in self.all)[-self.majority]
+            if at > -NEVER_S:
+                self._continuity.lost("most nodes of the quorum were restarted", self.now() - at)
 
     def connect_failed(self, node: int, error: HoldfastError) -> None:
         """Record the failure. Raise it if it is a `DuplicateNode`, or a misconfiguration before `has_served`."""

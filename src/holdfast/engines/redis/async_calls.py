@@ -52,6 +52,8 @@ class AsyncRedisCalls(RedisLinkBase, Generic[C]):
         body = request.body
         if callable(body):
             return request.parse(await self._run(body(), timeout_s))
+        if self._witness is not None and self._now() >= self._witness.due_at:
+            return self._result(request, (await self.exchange((body,), timeout_s))[0])
         connection = self._connection
         if connection is None or connection.closed:
             connection = await self._connect(timeout_s)
@@ -90,6 +92,9 @@ class AsyncRedisCalls(RedisLinkBase, Generic[C]):
                 connection = await self._connect(timeout_s)
             except HoldfastError as error:
                 return [error] * len(bodies)
+        return await self._ask(connection, bodies, timeout_s)
+
+    async def _ask(self, connection: C, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
         replies = await connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
         bodies = list(bodies)
         for _ in range(MAX_RESENDS):

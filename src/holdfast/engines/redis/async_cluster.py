@@ -14,7 +14,9 @@ from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Signal, Turnstile
 from .async_links import AsyncRedisLink
 from .async_signals import AsyncRedisSubscriber
+from .cluster import NodeWitness
 from .deployments import Address, ClusterAddresses
+from .marker import Markers
 from .signals import Deduplicator
 from .slots import NodeBatch, SlotMap, load_slots, route, slot_of_channel
 
@@ -24,14 +26,16 @@ T = TypeVar("T")
 class AsyncClusterLink(AsyncRedisLink):
     """The connections of one client to a Redis cluster, shared by all tasks of an event loop."""
 
-    def __init__(self, cluster: ClusterAddresses, channel_of: Callable[[Turnstile], bytes]) -> None:
+    def __init__(
+        self, cluster: ClusterAddresses, channel_of: Callable[[Turnstile], bytes], markers: Markers, confirms: bool
+    ) -> None:
         self._cluster = cluster
+        self._markers, self._confirms = markers, confirms
         super().__init__(replace(cluster.node, where=cluster.where), channel_of)
 
     def _start(self) -> None:
         super()._start()
-        self._slots = SlotMap(self._cluster)
-        self._nodes: dict[Address, AsyncRedisLink] = {}
+        self._slots = SlotMap(self._cluster, self._markers.continuity)
         # By node, the subscriber to this client's inbox.
         self._node_subscribers: dict[Address, AsyncRedisSubscriber] = {}
         # By channel, the subscriber to a turnstile's changes.
@@ -70,7 +74,9 @@ class AsyncClusterLink(AsyncRedisLink):
             raise Misuse("this client is closed")
         node = self._nodes.get(address)
         if node is None:
-            node = self._nodes[address] = AsyncRedisLink(self._cluster.node.at(*address), self._channel_of)
+            server = self._cluster.node.at(*address)
+            witness = NodeWitness(self._markers, self._slots, address, self._confirms)
+            node = self._nodes.setdefault(address, AsyncRedisLink(server, self._channel_of, witness, self._peer))
         if self._subscriber is not None and address not in self._node_subscribers:
             self._subscribe_at(address)
         return node
@@ -146,13 +152,9 @@ class AsyncClusterLink(AsyncRedisLink):
         await super().close()
         for subscriber in [*self._watchers.values(), *self._node_subscribers.values()]:
             await subscriber.close()
-        for node in list(self._nodes.values()):
-            await node.close()
 
     def abandon(self) -> None:
         for subscriber in [*self._watchers.values(), *self._node_subscribers.values()]:
             if subscriber.connection is not None and not subscriber.connection.closed:
                 subscriber.connection.abandon()
-        for node in list(self._nodes.values()):
-            node.abandon()
         super().abandon()

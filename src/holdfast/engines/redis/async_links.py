@@ -4,38 +4,62 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
 
-from ..._transport.redis.connections import SharedRedisConnection, open_connection
+from ..._transport.operations import run_async
+from ..._transport.redis.connections import SharedRedisConnection, open_connection, outcome_unknown
 from ..._transport.redis.protocol import WaitCommand
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
 from ...contract import LISTEN_S, Deliver
-from ...errors import Misuse, Unavailable
+from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from ..common.connector import Connector
 from .async_calls import AsyncRedisCalls
 from .async_signals import AsyncRedisSubscriber
+from .witness import Query, Witness
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class _Batch:
+    """The requests that will share one WAIT."""
+
+    connection: SharedRedisConnection
+    bodies: list[Any]
+    until: float
 
 
 class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     """A link with one connection for requests and one for signals, which all tasks share.
 
-    ``channel_of`` returns the channel on which a turnstile's changes are published.
+    The arguments are those of `links.RedisLink`.
     """
 
-    def __init__(self, server: RedisTarget, channel_of: Callable[[Turnstile], bytes]) -> None:
+    def __init__(
+        self,
+        server: RedisTarget,
+        channel_of: Callable[[Turnstile], bytes],
+        witness: Witness | None = None,
+        peer: Callable[[RedisTarget], AsyncRedisLink] | None = None,
+    ) -> None:
         super().__init__(monotonic)
         self._server = server
         self._channel_of = channel_of
+        self._witness = witness
+        self._shared_peer = peer
         self._start()
 
     def _start(self) -> None:
         self.inbox = secrets.token_hex(8)
         self._connection = None
         self._connector = Connector[SharedRedisConnection]("Redis")
-        self._link_for_wait: AsyncRedisLink | None = None
+        self._nodes: dict[object, AsyncRedisLink] = {}  # the links to other servers, and the one for WAIT
+        self._next_batch: tuple[_Batch, asyncio.Task[list[Any]]] | None = None
+        self._batch_turn = asyncio.Lock()
         self._subscriber: AsyncRedisSubscriber | None = None
         self._subscriber_lock = asyncio.Lock()
         # The server is no longer the primary, so the subscriber must reconnect too.
@@ -45,13 +69,65 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     async def exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
         if not any(type(body) is WaitCommand for body in bodies):
             return await super().exchange(bodies, timeout_s)
-        if self._link_for_wait is None:
+        if WaitCommand not in self._nodes:
             # Redis delays all later requests on a connection until WAIT is over, so WAIT gets a connection of its own.
-            self._link_for_wait = self._new_link()
-        return await self._link_for_wait._exchange(bodies, timeout_s)
+            self._nodes[WaitCommand] = self._new_link()
+        link = self._nodes[WaitCommand]
+        replies = await link._exchange(bodies, timeout_s)
+        if isinstance(replies[-1], OutcomeUnknown):
+            # Or each retry would queue behind the WAITs that were given up, and the queue would only grow.
+            link._close_connections()
+        return replies
 
     def _new_link(self) -> AsyncRedisLink:
-        return AsyncRedisLink(self._server, self._channel_of)
+        return AsyncRedisLink(self._server, self._channel_of, self._witness, self._shared_peer)
+
+    async def _ask(self, connection: SharedRedisConnection, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
+        witness, began = self._witness, monotonic()
+        if witness is None or not witness.is_needed(bodies):
+            return await super()._ask(connection, bodies, timeout_s)
+        if witness.overseer is None:
+            queries = witness.exchange(bodies, connection.where, timeout_s)
+            return await self._inquire(queries, began + timeout_s, connection)
+        # With a WAIT for each request, all tasks together would make one request for each round trip to the replicas.
+        if self._next_batch is None or self._next_batch[1].done() or self._next_batch[0].connection is not connection:
+            batch = _Batch(connection, [], began)
+            self._next_batch = batch, asyncio.create_task(self._send_batch(witness, batch), name="holdfast-redis-batch")
+        batch, task = self._next_batch
+        start, received_at = len(batch.bodies), connection.received_at
+        batch.bodies += bodies
+        batch.until = max(batch.until, began + timeout_s)
+        await asyncio.wait([task], timeout=timeout_s)
+        if task.done() and not task.cancelled():
+            return task.result()[start : start + len(bodies)]
+        error = outcome_unknown(connection.where, f"no reply from it and its replicas within {timeout_s:.1f} s")
+        if connection.received_at == received_at and not task.done():
+            connection.fail(error)  # or a patient request ahead would keep the retry on a dead connection
+        return [error] * len(bodies)
+
+    async def _send_batch(self, witness: Witness, batch: _Batch) -> list[Any]:
+        async with self._batch_turn:
+            if self._next_batch is not None and self._next_batch[0] is batch:
+                self._next_batch = None
+            queries = witness.exchange(batch.bodies, batch.connection.where, max(0.001, batch.until - monotonic()))
+            return await self._inquire(queries, batch.until, batch.connection)
+
+    async def _inquire(
+        self, queries: Generator[Query, Any, T], until: float, own: SharedRedisConnection | None = None
+    ) -> T:
+        return await run_async(queries, lambda one: self._answer(one, max(0.001, until - monotonic()) * one.share, own))
+
+    async def _answer(self, query: Query, timeout_s: float, own: SharedRedisConnection | None) -> Any:
+        if query.server is None:
+            assert own is not None
+            return await super()._ask(own, query.bodies, timeout_s)
+        return await (self._shared_peer or self._peer)(query.server).exchange(query.bodies, timeout_s)
+
+    def _peer(self, server: RedisTarget) -> AsyncRedisLink:
+        key = server.where, "password" in server.options
+        link = self._nodes.get(key) or self._nodes.setdefault(key, AsyncRedisLink(server, self._channel_of))
+        link._closed |= self._closed  # a batch may get here after `close` has listed the links
+        return link
 
     async def _connect(self, timeout_s: float) -> SharedRedisConnection:
         if self._closed:
@@ -67,6 +143,17 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
         return self._connection
 
     async def _open_connection(self, timeout_s: float) -> SharedRedisConnection:
+        until = monotonic() + timeout_s
+        connection = await self.reach(timeout_s)
+        try:
+            if self._witness is not None:
+                await self._inquire(self._witness.greet(), until, connection)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    async def reach(self, timeout_s: float) -> SharedRedisConnection:
         return await open_connection(self._server, timeout_s)
 
     def _leave_server(self) -> None:
@@ -74,7 +161,7 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
         self._close_connections()
 
     def _close_connections(self) -> None:
-        for link in (self, self._link_for_wait):
+        for link in (self, self._nodes.get(WaitCommand)):
             if link is not None and link._connection is not None:
                 link._connection.close()
 
@@ -118,16 +205,18 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
         if self._subscriber is not None:
             await self._subscriber.close()
             self._subscriber = None
-        if self._link_for_wait is not None:
-            await self._link_for_wait.close()
+        for node in list(self._nodes.values()):
+            await node.close()
         if self._connection is not None:
             self._connection.close()
             await self._connection.lost
+        async with self._batch_turn:
+            pass  # without their connections, the batches end at once
 
     def abandon(self) -> None:
         for connection in (self._connection, self._subscriber.connection if self._subscriber is not None else None):
             if connection is not None and not connection.closed:
                 connection.abandon()
-        if self._link_for_wait is not None:
-            self._link_for_wait.abandon()
+        for node in list(self._nodes.values()):
+            node.abandon()
         self._start()

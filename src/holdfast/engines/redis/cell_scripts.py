@@ -15,6 +15,13 @@ local meta, entries = KEYS[1], KEYS[2]
 local found = call('HMGET', meta, 'layout', 'turnstile', 'token', 'claim', 'opening', 'version', 'op', 'applied')
 local layout, turnstile, token, claim, opening, version, op, applied = unpack(found)
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
+
+-- A repeated request has to write too: WAIT covers only the writes of its own connection, and the first attempt came on
+-- another. After the HDEL, even a full server allows that.
+local function write_again()
+  call('HDEL', meta, '')
+  call('HSET', meta, 'layout', LAYOUT)
+end
 """
 
 # OPEN and PUT reply with a list: 1 if accepted or else 0, the version, the fence's token, the value or nil, a digit for
@@ -38,6 +45,7 @@ if newer then
   call('HDEL', meta, 'op', 'applied')
 end
 local accepted = newer or (ours and opening == ARGV[4])
+if accepted and not newer then write_again() end
 return {accepted and 1 or 0, tonumber(version), token, accepted and call('HGET', meta, 'value'), '', 0, turnstile}
 """,
 )
@@ -48,7 +56,10 @@ PUT = Script(
     r"""
 if not layout then return {0, 0, '0', false, '', 0, ''} end
 local ours = turnstile == ARGV[1] and token == ARGV[2] and claim == ARGV[3] and opening == ARGV[4]
-if ours and op == ARGV[6] then return {1, tonumber(version), token, false, applied, 0, turnstile} end
+if ours and op == ARGV[6] then
+  write_again()
+  return {1, tonumber(version), token, false, applied, 0, turnstile}
+end
 if not ours or version ~= ARGV[5] then return {0, tonumber(version), token, false, '', 0, turnstile} end
 version = call('HINCRBY', meta, 'version', 1)
 if ARGV[7] == '1' then call('HSET', meta, 'value', ARGV[8]) end

@@ -9,15 +9,16 @@ Changes of a turnstile use sharded Pub/Sub if the servers support it (Redis 7).
 
 from __future__ import annotations
 
-import functools
 import queue
 import threading
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, TypeVar
 
 from ..._transport.operations import run
 from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.protocol import ErrorReply
 from ..._util.clock import monotonic
 from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver, Request
@@ -26,23 +27,60 @@ from ...model import Signal, Turnstile
 from ..common.own_thread import in_own_thread
 from .deployments import Address, ClusterAddresses
 from .links import RedisLink
+from .marker import Markers
 from .signals import Deduplicator, RedisSubscriber
-from .slots import NodeBatch, SlotMap, load_slots, route, slot_of_channel
+from .slots import CLUSTER_SLOTS, NodeBatch, SlotMap, load_slots, route, slot_of_channel
+from .witness import Query, Replaced, Witness
 
 T = TypeVar("T")
+
+
+class NodeWitness(Witness):
+    """The witness of one node of a cluster. If it ``confirms``, the other primaries are the overseer."""
+
+    def __init__(self, markers: Markers, slots: SlotMap, node: Address, confirms: bool) -> None:
+        self._map, self._node = slots, node
+        super().__init__(markers, self if confirms else None)
+
+    def slots(self) -> frozenset[int]:
+        return self._map.slots_of(self._node)
+
+    @property
+    def replicas(self) -> int:
+        return self._map.replicas.get(self._node, 0)
+
+    def vouch(self, where: str) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+        # One is enough, because a primary that reaches only a minority of them stops by itself.
+        slots = self._map
+        others = [node for node in slots.known_nodes() if node != self._node and node in slots.replicas]
+        for other in others:
+            (reply,) = yield Query(slots.cluster.node.at(*other), [CLUSTER_SLOTS], 1 / 3)
+            if isinstance(reply, (ErrorReply, Exception)):
+                slots.doubt(other, reloads=False)
+                continue
+            shards = {nodes[0]: len(nodes) - 1 for _, nodes in slots.ranges(reply, other)}
+            if self._node not in shards and self.slots():
+                return Replaced(f"Redis at {where} has replied, but another node of the cluster has taken its place")
+            if self._node in slots.replicas:
+                slots.replicas[self._node] = shards.get(self._node, 0)
+            return None
+        why = f"Redis at {where} has replied, but neither its replicas nor another primary confirm that it still leads"
+        return OutcomeUnknown(why) if others else None
 
 
 class ClusterLink(RedisLink):
     """The connections of one client to a Redis cluster, shared by all threads of a process."""
 
-    def __init__(self, cluster: ClusterAddresses, channel_of: Callable[[Turnstile], bytes]) -> None:
+    def __init__(
+        self, cluster: ClusterAddresses, channel_of: Callable[[Turnstile], bytes], markers: Markers, confirms: bool
+    ) -> None:
         self._cluster = cluster
+        self._markers, self._confirms = markers, confirms
         super().__init__(replace(cluster.node, where=cluster.where), channel_of)
 
     def _start(self) -> None:
         super()._start()
-        self._slots = SlotMap(self._cluster)
-        self._nodes: dict[Address, RedisLink] = {}
+        self._slots = SlotMap(self._cluster, self._markers.continuity)
         # By node, the subscriber to this client's inbox.
         self._node_subscribers: dict[Address, RedisSubscriber] = {}
         # By channel, the subscriber to a turnstile's changes.
@@ -99,7 +137,9 @@ class ClusterLink(RedisLink):
             raise Misuse("this client is closed")
         node = self._nodes.get(address)
         if node is None:
-            node = self._nodes.setdefault(address, RedisLink(self._cluster.node.at(*address), self._channel_of))
+            server = self._cluster.node.at(*address)
+            witness = NodeWitness(self._markers, self._slots, address, self._confirms)
+            node = self._nodes.setdefault(address, RedisLink(server, self._channel_of, witness, self._peer))
         if self._subscriber is not None and address not in self._node_subscribers:
             self._subscribe_at(address)
         return node
@@ -142,7 +182,7 @@ class ClusterLink(RedisLink):
         raise Unavailable(f"no node of {self._cluster.where} can be reached") from error
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        in_own_thread(functools.partial(self._watch, turnstile, timeout_s))
+        in_own_thread(partial(self._watch, turnstile, timeout_s))
 
     def _watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         if self._subscriber is None:
@@ -181,15 +221,8 @@ class ClusterLink(RedisLink):
             for subscriber in [*self._watchers.values(), *self._node_subscribers.values()]:
                 subscriber.close()
 
-    def close(self) -> None:
-        super().close()
-        for node in list(self._nodes.values()):
-            node.close()
-
     def abandon(self) -> None:
         for subscriber in [*self._watchers.values(), *self._node_subscribers.values()]:
             if subscriber.connection is not None:
                 subscriber.connection.close()
-        for node in list(self._nodes.values()):
-            node.abandon()
         super().abandon()

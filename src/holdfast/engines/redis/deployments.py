@@ -100,13 +100,10 @@ def split_acks(url: str) -> tuple[str, ReplicaAcks | None]:
     rest = {name: text for name, text in options.items() if name not in found}
     try:
         acks = ReplicaAcks(int(found.get("wait_replicas", "1")), float(found.get("wait_timeout_s", "1")))
-        if not (acks.replicas > 0 and 0 < acks.timeout_s < 3600):
+        if not (acks.replicas >= 0 and 0 < acks.timeout_s < 3600):
             raise ValueError
     except ValueError:
-        why = (
-            "wait_replicas has to be a whole number of at least 1, and wait_timeout_s has to be above 0 and "
-            "below 3600 seconds"
-        )
+        why = "wait_replicas has to be a whole number, and wait_timeout_s has to be above 0 and below 3600 seconds"
         raise Misuse(why) from None
     return before + (mark + urlencode(rest) if rest else ""), acks
 

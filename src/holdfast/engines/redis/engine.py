@@ -1,20 +1,19 @@
 """The engine for Redis and Valkey. Each operation is one Lua script call.
 
-All guarantees hold as long as the server keeps its data. A failover may lose claims, and a restart without persistence
-does lose them. Tokens keep rising even then, because they come from the server's clock. So a cell still refuses a
-former holder's writes, unless it was lost too.
+A failover may lose claims, and a restart without persistence does lose them. `marker` notices that, and `witness`
+notices a primary that was replaced. Tokens keep rising even then, because they come from the server's clock.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import Any, TypeVar
 
 from ..._transport.operations import as_operation
-from ..._transport.redis.protocol import CHANNELS, ScriptCall, WaitCommand, bulk, pack
+from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack, wait_command
 from ..._util import clock
+from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
 from ...errors import Misuse, OutcomeUnknown
 from ...model import (
@@ -40,6 +39,7 @@ from .keys import RedisKeys
 from .links import RedisLink
 from .listing import TurnstileListing
 from .locks import LockRequests
+from .marker import Markers
 from .one_endpoint import adapt_keys
 from .replies import (
     ignore,
@@ -51,7 +51,8 @@ from .replies import (
     parse_snapshot,
     same,
 )
-from .sentinel import AsyncSentinelLink, SentinelLink
+from .sentinel import AsyncSentinelLink, PrimarySearch, SentinelLink
+from .witness import Witness
 
 T = TypeVar("T")
 Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
@@ -111,10 +112,20 @@ class RedisEngine:
         else:
             self._asynchronous, self.deployment = deployment_of(target)
         self._target = target
+        # Unless wait_replicas=0 says otherwise, Sentinel and a cluster have to confirm that the server still leads.
+        self._confirms = self.acks is None or self.acks.replicas > 0
+        if not self._confirms:
+            self.acks = None
+        self._is_overseen = self._confirms and isinstance(self.deployment, (ClusterAddresses, SentinelAddresses))
+        self._waiting: set[str] = set()  # with wait_replicas, the claims whose admission no replica has confirmed yet
         clustered = isinstance(self.deployment, ClusterAddresses)
         self._announces = _ANNOUNCES_IN_SHARD if clustered else _YES
         self.identity = f"{self.deployment.identity}#{namespace}"
         self._keys = RedisKeys(namespace, clustered)
+        self.continuity = Continuity()
+        # Nothing confirms a signal, and a cluster forwards it from a node whose marker was not checked.
+        self.continuity.signals_admit = not (self.acks or self._is_overseen or clustered)
+        self._markers = Markers(self._keys, self.continuity)
         self._enter_arguments = lru_cache(maxsize=1 << 10)(self._pack_enter_arguments)
         self._inbox = lru_cache(maxsize=1 << 10)(_pack_inbox)
         self._listing = TurnstileListing(self._keys)
@@ -130,10 +141,10 @@ class RedisEngine:
             )
         deployment = self.deployment
         if isinstance(deployment, ClusterAddresses):
-            return ClusterLink(deployment, self.changed_channel)
+            return ClusterLink(deployment, self.changed_channel, self._markers, self._confirms)
         if isinstance(deployment, SentinelAddresses):
-            return SentinelLink(deployment, self.changed_channel)
-        return RedisLink(deployment, self.changed_channel)
+            return SentinelLink(deployment, self.changed_channel, *self._through_sentinels(deployment))
+        return RedisLink(deployment, self.changed_channel, Witness(self._markers))
 
     def async_link(self) -> AsyncLink:
         if self._asynchronous is False:
@@ -144,10 +155,14 @@ class RedisEngine:
         target = self._target
         deployment = deployment_at(target, asynchronous=True) if isinstance(target, str) else self.deployment
         if isinstance(deployment, ClusterAddresses):
-            return AsyncClusterLink(deployment, self.changed_channel)
+            return AsyncClusterLink(deployment, self.changed_channel, self._markers, self._confirms)
         if isinstance(deployment, SentinelAddresses):
-            return AsyncSentinelLink(deployment, self.changed_channel)
-        return AsyncRedisLink(deployment, self.changed_channel)
+            return AsyncSentinelLink(deployment, self.changed_channel, *self._through_sentinels(deployment))
+        return AsyncRedisLink(deployment, self.changed_channel, Witness(self._markers))
+
+    def _through_sentinels(self, addresses: SentinelAddresses) -> tuple[PrimarySearch, Witness]:
+        search = PrimarySearch(addresses, self.continuity)
+        return search, Witness(self._markers, search if self._confirms else None)
 
     def changed_channel(self, turnstile: Turnstile) -> bytes:
         return self._keys.first(turnstile.address)
@@ -170,7 +185,9 @@ class RedisEngine:
         else:
             body = self._choice.marking(self._enter_call(turnstile, claim, nowait))
             request = Request("enter", body, partial(parse_entered, turnstile))
-        return request if self.acks is None else _with_acks(request, self.acks, _has_claim)
+        if self.acks is None:
+            return request
+        return _with_acks(request, self.acks, _has_claim, lambda status: self._note({claim.id: status})[claim.id])
 
     def _enter_call(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> ScriptCall:
         claim_id, *rest = claim
@@ -208,6 +225,8 @@ class RedisEngine:
         ))  # fmt: skip
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
+        if self._waiting:
+            self._waiting.discard(claim_id)
         if is_exclusive(turnstile):
             return self._locks.leave(turnstile, claim_id, tombstone)
         return Request("leave", self._leave_call(turnstile, claim_id, tombstone), parse_bool)
@@ -229,7 +248,20 @@ class RedisEngine:
     def _renew_batch(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
         if is_exclusive(batch[0][0]):
             return Request("renew", partial(self._renew_locks, batch), same)
-        return self._renew_others(batch)
+        return self._with_renewal_acks(self._renew_others(batch), batch)
+
+    def _with_renewal_acks(
+        self, request: Request[dict[str, ClaimStatus]], batch: Sequence[tuple[Turnstile, Claim]]
+    ) -> Request[dict[str, ClaimStatus]]:
+        # Where an overseer can vouch for the primary, holders keep their leases while the replicas are away.
+        if self.acks is None or (self._is_overseen and self._waiting.isdisjoint(claim.id for _, claim in batch)):
+            return request
+        return _with_acks(request, self.acks, _has_admitted, self._note)
+
+    def _note(self, confirmed: dict[str, ClaimStatus]) -> dict[str, ClaimStatus]:
+        for id, status in confirmed.items():
+            (self._waiting.add if status.state is State.WAITING else self._waiting.discard)(id)
+        return confirmed
 
     def _renew_others(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
         packed = [bulk(b"%d" % (5 * len(batch)))]
@@ -240,10 +272,10 @@ class RedisEngine:
         return Request("renew", body, parse_renewed([claim.id for _, claim in batch]))
 
     def _renew_locks(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
-        found = yield from as_operation(self._locks.renew(batch))
+        found = yield from as_operation(self._with_renewal_acks(self._locks.renew(batch), batch))
         others = [item for item in batch if item[1].id not in found]
         if others:
-            found |= yield from as_operation(self._renew_others(others))
+            found |= yield from as_operation(self._with_renewal_acks(self._renew_others(others), others))
         return found
 
     def _first_renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
@@ -259,10 +291,10 @@ class RedisEngine:
         return found
 
     def _renew_batches(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Sequence[tuple[Turnstile, Claim]]]:
-        groups: dict[tuple[bool, int], list[tuple[Turnstile, Claim]]] = {}
+        groups: dict[tuple[bool, int, bool], list[tuple[Turnstile, Claim]]] = {}
         for item in items:
             slot = self._keys.slot(item[0].address) if self._keys.by_slot else 0
-            groups.setdefault((is_exclusive(item[0]), slot), []).append(item)
+            groups.setdefault((is_exclusive(item[0]), slot, item[1].id in self._waiting), []).append(item)
         for group in groups.values():
             for start in range(0, len(group), RENEW_BATCH):
                 yield group[start : start + RENEW_BATCH]
@@ -309,14 +341,15 @@ class RedisEngine:
         return Request("list", lambda: self._listing.all(prefix), same)
 
 
-def _with_acks(request: Request[T], acks: ReplicaAcks, has_written: Callable[[T], bool]) -> Request[T]:
+def _with_acks(
+    request: Request[T], acks: ReplicaAcks, has_written: Callable[[T], bool], then: Callable[[T], T] = same
+) -> Request[T]:
     """Make ``request`` wait for the replicas, if ``has_written`` says of its result that it wrote.
 
     If too few confirm in time, it raises `OutcomeUnknown`, because a failover could lose the write. The caller must
     then repeat the write or undo it.
     """
-    timeout_ms = math.ceil(acks.timeout_s * 1000)  # round up, because WAIT with 0 waits for ever
-    wait = Request(request.op, WaitCommand(pack("WAIT", str(acks.replicas), str(timeout_ms))), int)
+    wait = Request(request.op, wait_command(*acks), int)
 
     def operation() -> Operation[T]:
         result, acknowledged = yield [request, wait]
@@ -331,11 +364,15 @@ def _with_acks(request: Request[T], acks: ReplicaAcks, has_written: Callable[[T]
             )
         return result  # type: ignore[no-any-return]
 
-    return Request(request.op, operation, same)
+    return Request(request.op, operation, then)
 
 
 def _has_claim(status: ClaimStatus) -> bool:
     return status.state in (State.ADMITTED, State.WAITING)
+
+
+def _has_admitted(found: dict[str, ClaimStatus]) -> bool:
+    return any(status.state is State.ADMITTED for status in found.values())
 
 
 def _is_accepted(reply: CellReply) -> bool:

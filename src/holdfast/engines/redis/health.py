@@ -30,7 +30,7 @@ from ..common.facts import (
 )
 from .deployments import Address, ClusterAddresses, SentinelAddresses
 from .engine import RedisEngine
-from .sentinel import PrimarySearch, connect_to_primary, without_login
+from .sentinel import connect_to_primary, without_login
 from .slots import NodeBatch, SlotMap, load_slots, slot_of
 
 INFO = (
@@ -235,7 +235,7 @@ def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, s
 def _read_primary(
     addresses: SentinelAddresses, call: bytes, needs: Commands, timeout_s: float, measure_s: float
 ) -> NodeFacts:
-    connection = connect_to_primary(PrimarySearch(addresses), timeout_s)
+    connection = connect_to_primary(addresses, timeout_s)
     try:
         return read_connected(connection, call, needs, timeout_s, measure_s)
     finally:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ..._transport.redis.protocol import CHANNELS, bulk
 from .slots import slot_of_channel, tag_in
 
-_TWO = bulk("2")
+_TWO, _THREE = bulk("2"), bulk("3")
 
 
 class RedisTurnstileKeys(NamedTuple):
@@ -30,12 +30,13 @@ class RedisTurnstileKeys(NamedTuple):
 class RedisLockKeys:
     """The encoded keys of an exclusive lock, and how this client last entered it."""
 
-    __slots__ = ("alone", "alone_until", "both", "lock", "queues", "used_once")
+    __slots__ = ("alone", "alone_until", "both", "lock", "queues", "three", "used_once")
 
-    def __init__(self, lock: bytes, last_token: bytes) -> None:
+    def __init__(self, lock: bytes, last_token: bytes, reserved: bytes) -> None:
         self.lock = lock
-        # The list of keys for a script call.
+        # The lists of keys for leaving and for entering.
         self.both = _TWO + lock + last_token
+        self.three = _THREE + lock + last_token + reserved
         # The id of the last claim that was admitted while nobody was waiting.
         self.alone = ""
         # Whether this client had to wait the last time it asked for the lock.
@@ -77,6 +78,10 @@ class RedisKeys:
         start, tag = self.prefix.encode().split(b"{")
         return b"%b{%b}:t" % (start, tag_in(slot, tag))
 
+    def marker(self, slot: int | None) -> bytes:
+        """Return the key of the server's marker. In a cluster, ``slot`` is the primary's first."""
+        return (self._last_token if slot is None else self.last_token_in(slot))[:-1] + b"marker"
+
     def enter_spans_slots(self, address: str) -> bool:
         """Return whether the turnstile is in another hash slot than the namespace's last token."""
         return self.slot(address) != slot_of_channel(self._last_token)
@@ -94,7 +99,7 @@ class RedisKeys:
 
     def _of_lock(self, address: str) -> RedisLockKeys:
         name = self._name(address).encode()
-        return RedisLockKeys(bulk(name + b":h"), self._pack_last_token(name))
+        return RedisLockKeys(bulk(name + b":h"), self._pack_last_token(name), bulk(name + b":t"))
 
     def _pack_last_token(self, name: bytes) -> bytes:
         return bulk(self.last_token_in(slot_of_channel(name)) if self.by_slot else self._last_token)

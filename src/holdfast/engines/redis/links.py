@@ -6,7 +6,7 @@ import functools
 import math
 import secrets
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from operator import methodcaller
 from typing import Any, TypeVar
 
@@ -34,6 +34,7 @@ from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
 from .signals import RedisSubscriber
+from .witness import Query, Replaced, Witness
 
 T = TypeVar("T")
 
@@ -50,6 +51,7 @@ class RedisLinkBase:
 
     lifeline = None
     inbox: str
+    _witness: Witness | None = None
     # When the connections were last dropped because their server seemed to be no longer the primary.
     _left_at = -math.inf
 
@@ -57,10 +59,11 @@ class RedisLinkBase:
         return {f"{CHANNELS}{self.inbox}".encode(): ""}
 
     def _result(self, request: Request[T], reply: Any) -> T:
+        is_replaced = reply.code in MAYBE_REPLACED if type(reply) is ErrorReply else type(reply) is Replaced
+        if is_replaced and monotonic() - self._left_at > MIN_RECONNECT_INTERVAL_S:
+            self._left_at = monotonic()
+            self._leave_server()
         if type(reply) is ErrorReply:
-            if reply.code in MAYBE_REPLACED and monotonic() - self._left_at > MIN_RECONNECT_INTERVAL_S:
-                self._left_at = monotonic()
-                self._leave_server()
             reply = exception_for(reply.text)
         if isinstance(reply, Exception):
             raise reply
@@ -81,16 +84,28 @@ class RedisLinkBase:
 
 
 class RedisLink(RedisLinkBase):
-    """A link that all threads share. ``channel_of`` returns the channel for a turnstile's changes."""
+    """A link that all threads share. ``channel_of`` returns the channel for a turnstile's changes.
 
-    def __init__(self, server: RedisTarget, channel_of: Callable[[Turnstile], bytes]) -> None:
+    ``peer`` returns the link to another server that the ``witness`` asks. By default, this link opens that itself.
+    """
+
+    def __init__(
+        self,
+        server: RedisTarget,
+        channel_of: Callable[[Turnstile], bytes],
+        witness: Witness | None = None,
+        peer: Callable[[RedisTarget], RedisLink] | None = None,
+    ) -> None:
         self._server = server
         self._channel_of = channel_of
+        self._witness = witness
+        self._shared_peer = peer
         self._start()
 
     def _start(self) -> None:
         self.inbox = secrets.token_hex(8)
         self._pool = self._new_pool()
+        self._nodes: dict[object, RedisLink] = {}  # the links to other servers of the deployment
         self._subscriber: RedisSubscriber | None = None
         self._subscriber_lock = threading.Lock()
         # The server is no longer the primary, so the subscriber must reconnect too.
@@ -109,7 +124,34 @@ class RedisLink(RedisLinkBase):
         return connection
 
     def _open_connection(self, timeout_s: float) -> RedisConnection:
+        until = monotonic() + timeout_s
+        connection = self.reach(timeout_s)
+        try:
+            if self._witness is not None:
+                self._inquire(self._witness.greet(), until, connection)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def reach(self, timeout_s: float) -> RedisConnection:
         return RedisConnection(self._server, timeout_s)
+
+    def _inquire(self, queries: Generator[Query, Any, T], until: float, own: RedisConnection | None = None) -> T:
+        return run(queries, lambda query: self._answer(query, max(0.001, until - monotonic()) * query.share, own))
+
+    def _answer(self, query: Query, timeout_s: float, own: RedisConnection | None) -> Any:
+        if query.server is None:
+            assert own is not None
+            return _exchange(own, list(query.bodies), timeout_s)
+        # Without waiting, since the threads that use the other pool may be waiting for this one.
+        return (self._shared_peer or self._peer)(query.server).exchange(query.bodies, timeout_s, waits=False)
+
+    def _peer(self, server: RedisTarget) -> RedisLink:
+        if self._closed:
+            raise Misuse("this client is closed")
+        key = server.where, "password" in server.options
+        return self._nodes.get(key) or self._nodes.setdefault(key, RedisLink(server, self._channel_of))
 
     def _leave_server(self) -> None:
         self._has_left_server = True
@@ -119,6 +161,8 @@ class RedisLink(RedisLinkBase):
         body = request.body
         if callable(body):
             return request.parse(self._run(body(), timeout_s))
+        if self._witness is not None and monotonic() >= self._witness.due_at:
+            return self._result(request, self.exchange((body,), timeout_s)[0])
         is_plain: bool = type(body) is bytes
         payload = body if is_plain else body.ready or body.by_sha()
         reply = self._pool.lend(methodcaller("ask", payload, timeout_s), timeout_s)
@@ -149,8 +193,15 @@ class RedisLink(RedisLinkBase):
         """
         if not bodies:
             return []
+
+        def exchange(connection: RedisConnection) -> list[Any]:
+            if self._witness is None or not self._witness.is_needed(bodies):
+                return _exchange(connection, list(bodies), timeout_s)
+            queries = self._witness.exchange(bodies, connection.where, timeout_s)
+            return self._inquire(queries, monotonic() + timeout_s, connection)
+
         try:
-            return self._pool.lend(lambda connection: _exchange(connection, list(bodies), timeout_s), timeout_s, waits)
+            return self._pool.lend(exchange, timeout_s, waits)
         except HoldfastError as error:  # `_exchange` returns its errors, so nothing was sent
             raise_interruption(error)
             return [error] * len(bodies)
@@ -210,6 +261,8 @@ class RedisLink(RedisLinkBase):
         self._closed = True
         self._pool.close()
         in_own_thread(self._close_subscriber)
+        for node in list(self._nodes.values()):
+            node.close()
 
     def _close_subscriber(self) -> None:
         with self._subscriber_lock:
@@ -222,6 +275,8 @@ class RedisLink(RedisLinkBase):
             connection.close()
         if self._subscriber is not None and self._subscriber.connection is not None:
             self._subscriber.connection.close()
+        for node in list(self._nodes.values()):
+            node.abandon()
         self._start()
 
 

@@ -246,7 +246,7 @@ if fields == 4 then
 elseif fields == 0 then
   -- A new name gets the time as its token, unless `next_token` has more to consider: a clock that was set back, the
   -- mark for the first release, or a key ``t``.
-  local is = redis.pcall('MGET', KEYS[2], KEYS[1]:sub(1, -2) .. 't')
+  local is = redis.pcall('MGET', KEYS[2], KEYS[3])
   local highest, bound, ends = string.match(is[1] or '', '^(%d+) (%d+) (%d*)$')
   if highest and highest < now and ends < now and not is[2] then
     call('SET', KEYS[2], now .. ' ' .. (bound > now and bound or now) .. ' ' .. ends, 'PX', '86400000')
@@ -274,7 +274,12 @@ h, id, ttl, size = KEYS[1], ARGV[1], ARGV[2], call('HLEN', KEYS[1])
 local layout = read()
 if layout then return 'L ' .. layout end
 if tombstone then return '5 0 0 -1' end
-if record then return status(string.sub(record, 17, 32)) end
+if record then
+  -- WAIT covers only the writes of its own connection, and the first attempt came on another.
+  call('HDEL', h, '')
+  call('HSET', h, 'v', LAYOUT)
+  return status(string.sub(record, 17, 32))
+end
 if holder and wanted ~= '1' then
   local _, _, _, channel = parse(call('HGET', h, 'c' .. holder))
   tell(channel, 'w' .. holder)
@@ -282,7 +287,7 @@ if holder and wanted ~= '1' then
   if ARGV[4] == '1' then call('HSET', h, 'w', wanted) end
 end
 if holder and ARGV[4] == '1' then return '3 0 0 -1' end
-local token, older, t = now, false, string.sub(h, 1, -2) .. 't'
+local token, older, t = now, false, KEYS[3]
 local extends = not (limit and top < now and now < limit and usual == ARGV[2])
 if extends then
   -- Removing tombstones reads the whole hash, which is slow for a long queue. So while the lock is held, wait until the

@@ -48,11 +48,11 @@ class EnterCall(LockCall):
         self.claim = claim
         self.nowait = nowait
         self.script = lock_scripts.ENTER_LOCK
-        self.count = 8
+        self.count = 9
         id = claim.id.encode()
         arguments = requests.pack_arguments("1" if nowait else "2" if keys.queues else "0", *claim[2:])
-        self.rest = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, arguments)
-        self.ready = b"*10\r\n%b%b" % (self.script.by_sha, self.rest)
+        self.rest = b"%b$%d\r\n%b\r\n%b" % (keys.three, len(id), id, arguments)
+        self.ready = b"*11\r\n%b%b" % (self.script.by_sha, self.rest)
 
     def older(self) -> ScriptCall:
         return self.requests.enter_older(self.turnstile, self.claim, self.nowait)

@@ -295,6 +295,9 @@ if call('EXISTS', KEYS[6]) == 1 then return publish('5 0 0 -1') end
 local resizable = ARGV[10] == '1'
 if s and s.capacity ~= capacity and not resizable then return publish('C ' .. s.capacity) end
 if claim then
+  -- WAIT covers only the writes of its own connection, and the first attempt came on another.
+  call('HDEL', s.h, '')
+  store(s)
   return publish(status(s, id, unpack(claim), call('ZSCORE', s.a, id)))
 end
 if not s then

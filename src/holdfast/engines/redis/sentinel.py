@@ -4,94 +4,91 @@ For each new connection, the client asks the Sentinels one by one, starting with
 may have missed a failover, so a new primary is tried as soon as a majority names it; without a majority, the most often
 named is tried first. The server must confirm that it is a primary and has loaded its data.
 
-A primary that is replaced while it is paused takes some seconds to notice. So the client asks again before it reuses an
-idle connection. If no Sentinel answers, it reuses the connection, because their outage must not make leases expire.
+A replaced primary takes some seconds to notice, and serves meanwhile. So the Sentinels have to vouch for it whenever
+its replicas do not (see `witness`). The client also asks them before it reuses an idle connection, to spare a request.
+If none answers then, it reuses the connection, because their outage must not make leases expire.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple, TypeVar
 
 from ..._transport.connection_pool import IDLE_S, ConnectionPool
-from ..._transport.operations import run, run_async
 from ..._transport.redis.connections import RedisConnection, SharedRedisConnection, open_connection
 from ..._transport.redis.protocol import ErrorReply, pack, reply_or_error
 from ..._transport.redis.target import RedisTarget
 from ..._transport.urls import ONLY_SERVICE
 from ..._util.clock import monotonic
+from ...continuity import Continuity
 from ...contract import Request
-from ...errors import HoldfastError, Misuse, Unavailable
+from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from .async_links import AsyncRedisLink
 from .deployments import SentinelAddresses
 from .links import MAX_CONNECTIONS, RedisLink
+from .witness import Query, Replaced, Witness
 
 T = TypeVar("T")
 
-ROLE_AND_PING = pack("ROLE") + pack("PING")
-"""ROLE shows whether a server is a replica, and PING fails while it loads its data."""
+ROLE_AND_PING = pack("ROLE"), pack("PING")
+"""ROLE shows whether a server is a replica, and PING fails while it loads its data.
+
+A `Query` with these is sent on a new connection, which the answer has before the replies. None stands for a failure.
+"""
+
+SILENT_S = 5.0
+"""For this long, a Sentinel that did not answer is asked only if the others are too few."""
 
 
-class ServerQuery(NamedTuple):
-    """Commands to send to a Redis server over a new connection."""
+class Opinion(NamedTuple):
+    """What one Sentinel says about the service."""
 
-    server: RedisTarget
-    commands: bytes
-    size: int
-    """The number of commands."""
-    share: float
-    """The timeout, as a fraction of the time that is left for the search."""
-
-
-Answer = tuple[Any, Any]
-"""The connection (None if connecting failed), and the first reply or the error."""
-
-
-def first_reply(replies: Sequence[Any]) -> Any:
-    return next((one for one in replies if isinstance(one, (ErrorReply, Exception))), replies[0])
+    primary: str
+    epoch: int
+    """The number of the failover that chose the primary."""
+    flags: Sequence[bytes]
+    replicas: int
 
 
 class PrimarySearch:
     """Finds the primary server of a service by asking the Redis Sentinels."""
 
-    def __init__(self, addresses: SentinelAddresses) -> None:
+    def __init__(self, addresses: SentinelAddresses, continuity: Continuity | None = None) -> None:
         self._addresses = addresses
         # Those that named the right primary in the last search come first.
         self._sentinels = list(addresses.sentinels)
         self._primary = ""
-        self.answered = False
-        """Whether any Sentinel answered in the last search."""
+        self._continuity = continuity or Continuity()
+        self.replicas = 0
+        self._silent_until: dict[str, float] = {}
+        self._without_login: dict[str, RedisTarget] = {}
 
-    def operation(self, known: str = "") -> Generator[ServerQuery, Answer, Any]:
-        """Yield queries until the primary is found, and return a connection to it. ``known`` is its last address."""
+    def operation(self) -> Generator[Query, list[Any], Any]:
+        """Yield queries until the primary is found, and return a connection to it."""
         if self._addresses.service == ONLY_SERVICE:
             self._addresses = self._addresses._replace(service=(yield from self._only_service()))
         addresses = self._addresses
-        command = pack("SENTINEL", "GET-MASTER-ADDR-BY-NAME", addresses.service)
         errors: list[str] = []
         ignorant: list[str] = []
         refusal: Misuse | None = None
-        self.answered = False
         sentinels = self._sentinels
         named: dict[str, list[RedisTarget]] = {}
         """By address, the Sentinels that name it as the primary."""
         tried: set[str] = set()
         for number, sentinel in enumerate(sentinels):
-            reply = yield from self._ask(sentinel, command, 1 / (len(sentinels) - number + 1))
+            reply = yield from self._opinion(sentinel, 1 / (len(sentinels) - number + 1))
             if isinstance(reply, Exception):
                 refusal = reply if isinstance(reply, Misuse) else refusal
                 errors.append(str(reply))
                 continue
-            self.answered = True
-            if not reply:
+            if reply is None:
                 ignorant.append(sentinel.where)
                 continue
-            where = f"{reply[0].decode()}:{int(reply[1])}"
+            where, self.replicas = reply.primary, max(self.replicas, reply.replicas)
             named.setdefault(where, []).append(sentinel)
-            if where not in tried and (where == known or len(named[where]) > len(sentinels) // 2):
+            if where not in tried and len(named[where]) > len(sentinels) // 2:
                 tried.add(where)
                 if connection := (yield from self._check(where, named[where], errors)):
                     return connection
@@ -110,11 +107,60 @@ class PrimarySearch:
             f"Sentinel; the errors were: {'; '.join(errors)}"
         )
 
-    def _only_service(self) -> Generator[ServerQuery, Answer, str]:
+    def vouch(self, where: str, *, by_any: bool = False) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+        """Return None if no failover from ``where`` has begun, and otherwise the error for that server's replies.
+
+        An automatic failover needs a majority, so half of the Sentinels rule it out. Of a failover by command, only the
+        one Sentinel that got the command knows, so all are asked. ``by_any`` takes the first consent instead.
+        """
+        now, needed = monotonic(), 1 if by_any else (len(self._sentinels) + 1) // 2
+        sentinels = sorted(self._sentinels, key=lambda one: self._silent_until.get(one.where, 0.0) > now)
+        opinions: list[Opinion] = []
+        consents = 0
+        for number, sentinel in enumerate(sentinels):
+            if consents >= needed and (by_any or self._silent_until.get(sentinel.where, 0.0) > now):
+                break
+            opinion = yield from self._opinion(sentinel, 1 / (len(sentinels) - number + 2))
+            if isinstance(opinion, Opinion):
+                opinions.append(opinion)
+                consents += opinion.primary == where and b"s_down" not in opinion.flags
+        ours = [one for one in opinions if one.primary == where]
+        epoch = max((one.epoch for one in ours), default=-1)
+        # One that has missed a failover has a lower epoch.
+        if later := [one for one in opinions if one.epoch > epoch]:
+            return Replaced(f"Redis at {where} has replied, but Sentinel has replaced it by {later[0].primary}")
+        if any(b"failover_in_progress" in one.flags for one in ours):
+            return OutcomeUnknown(f"Redis at {where} has replied, but Sentinel has begun to replace it")
+        if consents < needed:
+            return OutcomeUnknown(
+                f"Redis at {where} has replied, but may have been replaced: not all its replicas confirm that it "
+                f"still leads, and only {consents} of {len(sentinels)} Sentinels do"
+            )
+        self.replicas = max(self.replicas if by_any else 0, *(one.replicas for one in ours))
+        return None
+
+    def _opinion(self, sentinel: RedisTarget, share: float) -> Generator[Query, list[Any], Opinion | Exception | None]:
+        """Ask one Sentinel. Return None if it does not know the service."""
+        commands = [pack("SENTINEL", verb, self._addresses.service) for verb in ("MASTER", "GET-MASTER-ADDR-BY-NAME")]
+        state, address = yield from self._ask(sentinel, commands, share)
+        if isinstance(address, Exception) or not address:
+            return address or None
+        self._continuity.is_reached = True
+        # An ACL may allow only the second command. Then one replica is assumed.
+        fields: dict[bytes, bytes] = (
+            {} if isinstance(state, Exception) else dict(zip(state[::2], state[1::2], strict=True))
+        )
+        # Until a failover ends, its Sentinel names the new primary, but has the flags of the old one.
+        flags = fields[b"flags"].split(b",") if [fields.get(b"ip"), fields.get(b"port")] == address else []
+        where = f"{address[0].decode()}:{int(address[1])}"
+        return Opinion(where, int(fields.get(b"config-epoch", 0)), flags, int(fields.get(b"num-slaves", 1)))
+
+    def _only_service(self) -> Generator[Query, list[Any], str]:
         """Return the name of the service that the Sentinels watch. Raises `Misuse` unless there is exactly one."""
         errors: list[Exception] = []
         for number, sentinel in enumerate(self._sentinels):
-            reply = yield from self._ask(sentinel, pack("SENTINEL", "MASTERS"), 1 / (len(self._sentinels) - number + 2))
+            share = 1 / (len(self._sentinels) - number + 2)
+            (reply,) = yield from self._ask(sentinel, [pack("SENTINEL", "MASTERS")], share)
             if isinstance(reply, Exception):
                 errors.append(reply)
                 continue
@@ -129,22 +175,20 @@ class PrimarySearch:
         unanswered = Unavailable(f"no Sentinel answers: {'; '.join(map(str, errors))}")
         raise next((error for error in errors if isinstance(error, Misuse)), unanswered)
 
-    def _check(
-        self, where: str, witnesses: Sequence[RedisTarget], errors: list[str]
-    ) -> Generator[ServerQuery, Answer, Any]:
+    def _check(self, where: str, sources: Sequence[RedisTarget], errors: list[str]) -> Generator[Query, list[Any], Any]:
         """Return a connection to ``where`` if it is a primary. Otherwise append to ``errors``, and return None."""
         host, _, port = where.rpartition(":")
-        connection, role = yield ServerQuery(self._addresses.primary.at(host, int(port)), ROLE_AND_PING, 2, 0.6)
-        role = reply_or_error(role)
+        connection, *replies = yield Query(self._addresses.primary.at(host, int(port)), ROLE_AND_PING, 0.6)
+        role = reply_or_error(next((one for one in replies if isinstance(one, (ErrorReply, Exception))), replies[0]))
         if not isinstance(role, Exception) and role[0] == b"master":
-            self._sentinels = sorted(self._sentinels, key=lambda sentinel: sentinel not in witnesses)
+            self._sentinels = sorted(self._sentinels, key=lambda sentinel: sentinel not in sources)
             return connection
         if connection is not None:
             connection.close()
         if isinstance(role, Misuse):
             raise role
         why = f": {role}" if isinstance(role, Exception) else ", which is a replica"
-        errors.append(f"{', '.join(one.where for one in witnesses)} names {where}{why}")
+        errors.append(f"{', '.join(one.where for one in sources)} names {where}{why}")
         return None
 
     def doubt(self) -> None:
@@ -156,16 +200,21 @@ class PrimarySearch:
         before, self._primary = self._primary, where
         return before not in ("", where)
 
-    def _ask(self, sentinel: RedisTarget, command: bytes, share: float) -> Generator[ServerQuery, Answer, Any]:
-        connection, reply = yield ServerQuery(sentinel, command, 1, share)
-        if isinstance(reply, Misuse) and (without_password := without_login(sentinel, reply)):
-            connection, reply = yield ServerQuery(without_password, command, 1, share)
-        if connection is not None:
-            connection.close()
-        if type(reply) is ErrorReply and "unknown command" in reply.text:
-            where = sentinel.where
-            return Misuse(f"{where} is not a Sentinel: if it is a standalone Redis server, connect to redis://{where}")
-        return reply_or_error(reply)
+    def _ask(
+        self, sentinel: RedisTarget, commands: list[bytes], share: float
+    ) -> Generator[Query, list[Any], list[Any]]:
+        where = sentinel.where
+        replies = yield Query(self._without_login.get(where, sentinel), commands, share)
+        if isinstance(replies[-1], Misuse) and (without_password := without_login(sentinel, replies[-1])):
+            self._without_login[where] = without_password
+            replies = yield Query(without_password, commands, share)
+        if type(replies[-1]) is ErrorReply:
+            self._without_login.pop(where, None)  # it may need the password after all
+            if "unknown command" in replies[-1].text:
+                why = f"{where} is not a Sentinel: if it is a standalone Redis server, connect to redis://{where}"
+                return [Misuse(why)] * len(commands)
+        self._silent_until[where] = monotonic() + SILENT_S if isinstance(replies[-1], Exception) else 0.0
+        return list(map(reply_or_error, replies))
 
 
 def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
@@ -179,32 +228,27 @@ def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
     return replace(sentinel, options=options)
 
 
-def connect_to_primary(search: PrimarySearch, timeout_s: float, known: str = "") -> RedisConnection:
-    """Return a new connection to the primary. ``known`` is its last address."""
-    until = monotonic() + timeout_s
-
-    def ask(query: ServerQuery) -> Answer:
-        step_s = max(0.001, (until - monotonic()) * query.share)
-        try:
-            connection = RedisConnection(query.server, step_s)
-        except HoldfastError as error:
-            return None, error
-        try:
-            return connection, first_reply(connection.exchange(query.commands, query.size, step_s))
-        except BaseException:
-            connection.close()
-            raise
-
-    connection: RedisConnection = run(search.operation(known), ask)
-    return connection
+def connect_to_primary(addresses: SentinelAddresses, timeout_s: float) -> RedisConnection:
+    """Return a new connection to the primary, on which nothing was written."""
+    link = SentinelLink(addresses, lambda turnstile: b"", PrimarySearch(addresses))
+    try:
+        return link.reach(timeout_s)
+    finally:
+        link.close()
 
 
 class SentinelLink(RedisLink):
     """The link to the primary of a Sentinel service, for threads."""
 
-    def __init__(self, addresses: SentinelAddresses, channel_of: Callable[[Turnstile], bytes]) -> None:
-        self._search = PrimarySearch(addresses)
-        super().__init__(replace(addresses.primary, where=addresses.where), channel_of)
+    def __init__(
+        self,
+        addresses: SentinelAddresses,
+        channel_of: Callable[[Turnstile], bytes],
+        search: PrimarySearch,
+        witness: Witness | None = None,
+    ) -> None:
+        self._search = search
+        super().__init__(replace(addresses.primary, where=addresses.where), channel_of, witness)
 
     def _new_pool(self) -> ConnectionPool[RedisConnection]:
         where = f"Redis at {self._server.where}"
@@ -215,16 +259,11 @@ class SentinelLink(RedisLink):
         super()._leave_server()
 
     def _refresh(self, idle: RedisConnection, timeout_s: float) -> RedisConnection:
-        """Return a new connection, since a failover may have happened, or ``idle`` if no Sentinel answers."""
-        try:
-            return self._open_connection(timeout_s / 2, idle.where)
-        except Unavailable:
-            if not self._search.answered and idle.is_fresh():
-                return idle
-            raise
+        verdict = self._inquire(self._search.vouch(idle.where, by_any=True), monotonic() + timeout_s / 2)
+        return idle if type(verdict) is not Replaced and idle.is_fresh() else self._open_connection(timeout_s / 2)
 
-    def _open_connection(self, timeout_s: float, known: str = "") -> RedisConnection:
-        connection = connect_to_primary(self._search, timeout_s, known)
+    def reach(self, timeout_s: float) -> RedisConnection:
+        connection: RedisConnection = self._inquire(self._search.operation(), monotonic() + timeout_s)
         if self._search.moved_to(connection.where):
             self._pool.discard_idle()
             subscriber = self._subscriber
@@ -232,17 +271,37 @@ class SentinelLink(RedisLink):
                 subscriber.reconnect()
         return connection
 
+    def _answer(self, query: Query, timeout_s: float, own: RedisConnection | None) -> Any:
+        if query.server is None or query.bodies is not ROLE_AND_PING:
+            return super()._answer(query, timeout_s, own)
+        try:
+            connection = RedisConnection(query.server, timeout_s)
+        except HoldfastError as error:
+            return [None, error]
+        try:
+            return [connection, *connection.exchange(b"".join(query.bodies), 2, timeout_s)]
+        except BaseException:
+            connection.close()
+            raise
+
 
 class AsyncSentinelLink(AsyncRedisLink):
     """The link to the primary of a Sentinel service, for an event loop."""
 
-    def __init__(self, addresses: SentinelAddresses, channel_of: Callable[[Turnstile], bytes]) -> None:
+    def __init__(
+        self,
+        addresses: SentinelAddresses,
+        channel_of: Callable[[Turnstile], bytes],
+        search: PrimarySearch,
+        witness: Witness | None = None,
+    ) -> None:
         self._addresses = addresses
-        self._search = PrimarySearch(addresses)
-        super().__init__(replace(addresses.primary, where=addresses.where), channel_of)
+        self._search = search
+        self._refresh_at = 0.0
+        super().__init__(replace(addresses.primary, where=addresses.where), channel_of, witness)
 
     def _new_link(self) -> AsyncSentinelLink:
-        return AsyncSentinelLink(self._addresses, self._channel_of)
+        return AsyncSentinelLink(self._addresses, self._channel_of, self._search, self._witness)
 
     def _leave_server(self) -> None:
         self._search.doubt()
@@ -253,48 +312,35 @@ class AsyncSentinelLink(AsyncRedisLink):
         return await super().call(request, timeout_s)
 
     async def _exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
-        try:
-            await self._refresh(timeout_s)
-        except HoldfastError as error:
-            return [error] * len(bodies)
+        await self._refresh(timeout_s)
         return await super()._exchange(bodies, timeout_s)
 
     async def _refresh(self, timeout_s: float) -> None:
-        """Replace an idle connection, since a failover may have happened, unless no Sentinel answers."""
         idle = self._connection
-        if idle is None or idle.closed or not idle.is_idle(IDLE_S):
-            return
-        try:
-            await self._connect(timeout_s / 2)
-        except Unavailable:
-            if not self._search.answered:
-                return
-            idle.close()
-            raise
-        if self._connection is not idle:
-            idle.close()
+        if idle is not None and not idle.closed and idle.is_idle(IDLE_S) and monotonic() >= self._refresh_at:
+            verdict = await self._inquire(self._search.vouch(idle.where, by_any=True), monotonic() + timeout_s / 2)
+            self._refresh_at = monotonic() + IDLE_S  # a call comes here twice
+            if type(verdict) is Replaced:
+                idle.close()
 
-    async def _open_connection(self, timeout_s: float) -> SharedRedisConnection:
-        loop = asyncio.get_running_loop()
-        until = loop.time() + timeout_s
-
-        async def ask(query: ServerQuery) -> Answer:
-            step_s = max(0.001, (until - loop.time()) * query.share)
-            try:
-                connection = await open_connection(query.server, step_s)
-            except HoldfastError as error:
-                return None, error
-            try:
-                return connection, first_reply(await connection.exchange(query.commands, query.size, step_s))
-            except BaseException:
-                connection.close()
-                raise
-
-        known = "" if self._connection is None or self._connection.closed else self._connection.where
-        connection: SharedRedisConnection = await run_async(self._search.operation(known), ask)
+    async def reach(self, timeout_s: float) -> SharedRedisConnection:
+        connection: SharedRedisConnection = await self._inquire(self._search.operation(), monotonic() + timeout_s)
         if self._search.moved_to(connection.where):
             self._close_connections()
             subscriber = self._subscriber
             if subscriber and subscriber.connection and subscriber.connection.where != connection.where:
                 subscriber.reconnect()
         return connection
+
+    async def _answer(self, query: Query, timeout_s: float, own: SharedRedisConnection | None) -> Any:
+        if query.server is None or query.bodies is not ROLE_AND_PING:
+            return await super()._answer(query, timeout_s, own)
+        try:
+            connection = await open_connection(query.server, timeout_s)
+        except HoldfastError as error:
+            return [None, error]
+        try:
+            return [connection, *await connection.exchange(b"".join(query.bodies), 2, timeout_s)]
+        except BaseException:
+            connection.close()
+            raise

@@ -8,10 +8,11 @@ from __future__ import annotations
 import functools
 import itertools
 from binascii import crc_hqx
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from ..._transport.redis.protocol import (
+    ASKING,
     MAYBE_REPLACED,
     ErrorReply,
     ScriptCall,
@@ -21,6 +22,7 @@ from ..._transport.redis.protocol import (
     reply_or_error,
 )
 from ..._util.chance import chance
+from ...continuity import Continuity
 from ...errors import HoldfastError, Misuse, Unavailable
 from .deployments import Address, ClusterAddresses
 
@@ -32,7 +34,6 @@ MAX_INCOMPLETE = 3
 """After this many answers to CLUSTER SLOTS that leave slots without a node, no further node is asked."""
 
 CLUSTER_SLOTS = pack("CLUSTER", "SLOTS")
-ASKING = pack("ASKING")
 
 
 class NodeBatch(NamedTuple):
@@ -79,11 +80,15 @@ def _letters() -> dict[int, bytes]:
 class SlotMap:
     """The known assignment of hash slots to the nodes of a Redis cluster."""
 
-    def __init__(self, cluster: ClusterAddresses) -> None:
+    def __init__(self, cluster: ClusterAddresses, continuity: Continuity | None = None) -> None:
+        self._continuity = continuity or Continuity()
         self.stale = True
-        self._cluster = cluster
+        self.cluster = cluster
         self._owners: dict[int, Address] = {}
         self._nodes: tuple[Address, ...] = ()
+        self._slots_of: dict[Address, frozenset[int]] = {}
+        self.replicas: dict[Address, int] = {}
+        """By primary, how many replicas it has that the cluster does not take for failed."""
         self._doubtful: set[Address] = set()
         self._left: set[Address] = set()
 
@@ -91,16 +96,22 @@ class SlotMap:
     def primaries(self) -> list[Address]:
         return sorted(set(self._owners.values()))
 
+    def slots_of(self, node: Address) -> frozenset[int]:
+        known = self._slots_of  # if the map changes meanwhile, the result is kept in a dictionary that was dropped
+        if node not in known:
+            known[node] = frozenset(slot for slot, owner in list(self._owners.items()) if owner == node)
+        return known[node]
+
     def known_nodes(self) -> list[Address]:
         """Return the nodes in the order to try: discovered ones at random, then seeds, and last failed ones."""
         nodes = list(self._nodes)
         chance.shuffle(nodes)
-        return sorted(dict.fromkeys([*nodes, *self._cluster.seeds]), key=self._doubtful.__contains__)
+        return sorted(dict.fromkeys([*nodes, *self.cluster.seeds]), key=self._doubtful.__contains__)
 
-    def doubt(self, node: Address) -> None:
-        """Record that a request to the node failed, so that the map is reloaded."""
+    def doubt(self, node: Address, *, reloads: bool = True) -> None:
+        """Record that a request to the node failed, so that it is asked last, and the map is reloaded."""
         self._doubtful.add(node)
-        self.stale = True
+        self.stale |= reloads
 
     def leave(self, node: Address) -> None:
         """Make the next request to the node open a new connection."""
@@ -117,13 +128,17 @@ class SlotMap:
             return self._owners[slot]
         except KeyError:
             self.stale = True
-            raise Unavailable(f"no node of {self._cluster.where} serves hash slot {slot}") from None
+            raise Unavailable(f"no node of {self.cluster.where} serves hash slot {slot}") from None
 
     def any_node(self) -> Address:
         return chance.choice(self.primaries or self.known_nodes())
 
     def move(self, slot: int, address: str, sender: Address) -> None:
         owner = self._owners[slot] = self.parse_address(address, sender)
+        self._slots_of = {}
+        if owner not in self.replicas:
+            # It may have taken over all slots of the sender, and its marker is in the first of them.
+            self.stale = True
         if owner == sender:
             # Several servers share this address, and a new connection may reach the right one.
             self.leave(owner)
@@ -133,21 +148,26 @@ class SlotMap:
         return self._remap((sender[0] if host in ("", "?") else host, int(port)))
 
     def _remap(self, node: Address) -> Address:
-        return self._cluster.remap(node) if self._cluster.remap else node
+        return self.cluster.remap(node) if self.cluster.remap else node
+
+    def ranges(self, reply: Any, sender: Address) -> Iterator[tuple[range, list[Address]]]:
+        """Parse a reply to CLUSTER SLOTS into slots and their nodes, the primary first."""
+        for first, last, *nodes in reply:
+            hosts = ((sender[0] if host in (None, b"", b"?") else host.decode(), int(port)) for host, port, *_ in nodes)
+            yield range(first, last + 1), list(map(self._remap, hosts))
 
     def load(self, reply: Any, sender: Address) -> None:
         """Take over a reply to CLUSTER SLOTS. The host of ``sender`` is used where it names none."""
         owners: dict[int, Address] = {}
         nodes: dict[Address, None] = {}
-        for first, last, *replicas in reply:
-            addresses = [
-                self._remap((sender[0] if host in (None, b"", b"?") else host.decode(), int(port)))
-                for host, port, *_ in replicas
-            ]
+        replicas: dict[Address, int] = {}
+        for slots, addresses in self.ranges(reply, sender):
             nodes.update(dict.fromkeys(addresses))
-            owners.update(dict.fromkeys(range(first, last + 1), addresses[0]))
-        self._owners, self._nodes = owners, tuple(nodes)
+            owners.update(dict.fromkeys(slots, addresses[0]))
+            replicas[addresses[0]] = len(addresses) - 1
+        self._owners, self._nodes, self.replicas, self._slots_of = owners, tuple(nodes), replicas, {}
         self._doubtful = set()
+        self._continuity.is_reached = True
         self.stale = False
 
 

@@ -36,6 +36,8 @@ class ServerIdentity(NamedTuple):
     """Whether the server writes each change to its disk before it acknowledges it, so that a restart loses nothing."""
     was_replica: bool = False
     """Whether the server has taken over from a primary. It may lack what that primary had acknowledged."""
+    uptime_s: float = 0
+    """For how long it has run at least."""
 
 
 class NodeGroup(Generic[K]):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ....errors import Misuse, OutcomeUnknown, Unavailable, Unsupported
-from ..protocol import ACL_HELP, pack, reply_or_error
+from ..protocol import ACL_HELP, ErrorReply, pack, reply_or_error
 from .group import K, NodeGroup, ServerIdentity
 
 OLDEST = (5, 0)
@@ -14,11 +14,20 @@ OLDEST = (5, 0)
 SYNCED = {b"appendonly": b"yes", b"appendfsync": b"always", b"no-appendfsync-on-rewrite": b"no"}
 """The settings of a server that writes each change to its disk before it acknowledges it."""
 
+GET_SYNCING = pack("CONFIG", "GET", "*append*")
+
+
+def is_synced(config: Any) -> bool:
+    """Return whether a reply to `GET_SYNCING` shows that a restart loses nothing. A refusal does not."""
+    if isinstance(config, (ErrorReply, Exception)):
+        return False
+    return SYNCED.items() <= dict(zip(config[::2], config[1::2], strict=True)).items()
+
 
 def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
     """Return the encoded commands of the handshake, which also load ``group.preloaded``, and their count."""
     loads = [pack("SCRIPT", "LOAD", script.source) for script in group.preloaded]
-    return b"".join((pack("INFO"), pack("CONFIG", "GET", "*append*"), *loads)), 2 + len(loads)
+    return b"".join((pack("INFO"), GET_SYNCING, *loads)), 2 + len(loads)
 
 
 def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
@@ -54,11 +63,7 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
         )
     if fields.get(b"loading", b"0") != b"0":
         raise Unavailable(f"the server at {where} has just started and is still loading its data")
-    # If CONFIG GET is forbidden, assume that a restart loses data.
-    settings: dict[Any, Any] = (
-        {} if isinstance(config, Exception) else dict(zip(config[::2], config[1::2], strict=True))
-    )
-    is_synced = all(settings.get(name) == value for name, value in SYNCED.items())
-    return ServerIdentity(
-        fields[b"run_id"], is_synced, was_replica=bool(fields.get(b"master_replid2", b"").strip(b"0"))
-    )
+    was_replica = bool(fields.get(b"master_replid2", b"").strip(b"0"))
+    # The uptime is a difference of whole seconds, so it can be nearly one too high.
+    uptime_s = max(0, int(fields.get(b"uptime_in_seconds", 0)) - 1)
+    return ServerIdentity(fields[b"run_id"], is_synced(config), was_replica, uptime_s)

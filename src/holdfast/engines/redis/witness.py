@@ -1,0 +1,140 @@
+"""Deciding whether a server's replies count. No I/O.
+
+A primary does not know that it was replaced. But a replica stops listening to it in the very step that promotes it. So
+if all replicas acknowledge a write, none of them had taken over by then, and each has the write if it does so later.
+If some do not, a third party has to say, after the write, that the server still leads: the sentinels, or another
+primary of the cluster.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Generator, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from ..._transport.redis.protocol import ASKING, ErrorReply, ScriptCall, exception_for, wait_command
+from ..._transport.redis.target import RedisTarget
+from ..._util.clock import monotonic
+from ...errors import OutcomeUnknown, Unavailable
+from .marker import Markers
+
+CHECK_S = 1.0
+"""How often a busy client checks the marker. Others do so with each request."""
+
+ACK_S = 0.1
+"""How long the replicas have to acknowledge a write before the third party is asked."""
+
+
+class Query(NamedTuple):
+    """Commands for another ``server``, or with None for the connection in question. The answer is a list of replies."""
+
+    server: RedisTarget | None
+    bodies: Sequence[Any]
+    share: float = 1.0
+    """The timeout, as a fraction of the time that is left."""
+
+
+class Replaced(OutcomeUnknown):
+    """The server that replied is no longer the primary."""
+
+
+class Overseer(Protocol):
+    """The third party that knows which server leads."""
+
+    @property
+    def replicas(self) -> int:
+        """How many replicas could take over, as far as it has said."""
+        ...
+
+    def vouch(self, where: str) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+        """Return None if the server at ``where`` still leads, and otherwise the error for its replies."""
+        ...
+
+
+class Witness:
+    """What a link adds to its requests to one primary. Without an ``overseer``, that is only the marker's check."""
+
+    def __init__(self, markers: Markers, overseer: Overseer | None = None) -> None:
+        self.overseer = overseer
+        self.due_at = -math.inf
+        """Until this time, a request needs nothing added."""
+        self._markers = markers
+        self._check_at = -math.inf
+        self._connected = 0  # the replicas at the last check
+        self._most_connected = 0  # since the overseer was last asked, which may not have known of all
+        self._awaited = 0 if overseer is None else overseer.replicas
+
+    def slots(self) -> Collection[int] | None:
+        """Return the primary's hash slots, or None outside a cluster."""
+        return None
+
+    def is_needed(self, bodies: Sequence[Any]) -> bool:
+        return monotonic() >= self.due_at and any(map(_must_count, bodies))
+
+    def greet(self) -> Generator[Query, list[Any], None]:
+        """Check the marker on a new connection, which may lead to another server. Raises `Unavailable`."""
+        self._check_again_at(-math.inf)
+        if self.slots() is None:  # a cluster's links check with their first request, when they know the slots
+            _, (reply, *_) = yield from self._send((), ())
+            if isinstance(reply, Exception):
+                raise Unavailable(f"the server did not answer on a new connection: {reply}")
+            if type(reply) is ErrorReply and reply.code in ("LOADING", "BUSY"):
+                raise exception_for(reply.text)  # the next command could succeed, unchecked
+
+    def exchange(self, bodies: Sequence[Any], where: str, timeout_s: float) -> Generator[Query, list[Any], list[Any]]:
+        """Send ``bodies``. Return their replies, with an error in place of each that does not count."""
+        overseer, awaited = self.overseer, self._awaited
+        waits = [] if overseer is None else [wait_command(awaited, min(ACK_S, timeout_s / 4))]
+        replies, added = yield from self._send(bodies, waits)
+        error = next((reply for reply in added if isinstance(reply, Exception)), None)
+        if error is not None and waits:
+            error = OutcomeUnknown(f"the primary has replied, but not said whether its replicas confirm that: {error}")
+        is_answer = [not isinstance(reply, (ErrorReply, Exception)) for reply in replies]
+        if error is None and overseer is not None and any(is_answer):
+            acknowledged = added[-1] if type(added[-1]) is int else 0
+            if acknowledged < awaited:
+                self._awaited = acknowledged  # so a silent replica delays only one request after each check
+            if acknowledged < max(overseer.replicas, self._most_connected):
+                error = yield from overseer.vouch(where)
+                if error is None:
+                    self._most_connected = self._connected
+        if error is None:
+            return replies
+        return [error if answered else reply for reply, answered in zip(replies, is_answer, strict=True)]
+
+    def _send(
+        self, bodies: Sequence[Any], waits: Sequence[bytes]
+    ) -> Generator[Query, list[Any], tuple[list[Any], list[Any]]]:
+        """Send ``bodies``, the check if it is due, and ``waits``. Return the replies to ``bodies``, and the others."""
+        now, slots, size = monotonic(), self.slots(), len(bodies)
+        if now < self._check_at or (slots is not None and not slots):
+            replies = yield Query(None, [*bodies, *waits])
+            return replies[:size], replies[size:]
+        if now < self._check_at + CHECK_S:
+            self._check_again_at(now + CHECK_S)  # or all requests of a busy client would check until the reply comes
+        check = self._markers.check(slots)
+        replies = yield Query(None, [*bodies, next(check), *waits])
+        reply = replies[size]
+        try:
+            while True:
+                (reply,) = yield Query(None, [check.send(reply)])
+        except StopIteration as end:
+            found = end.value
+        if not isinstance(replies[size], Exception):
+            self._markers.continuity.is_reached = True
+        self._check_again_at(-math.inf if found is None else now + CHECK_S)
+        if self.overseer is not None:
+            connected = -1 if found is None else found.replicas
+            self._awaited = self._connected = self.overseer.replicas if connected < 0 else connected
+            self._most_connected = max(self._most_connected, self._connected)
+        return replies[:size], replies[size:]
+
+    def _check_again_at(self, at: float) -> None:
+        self._check_at = at
+        if self.overseer is None:
+            self.due_at = at
+
+
+def _must_count(body: Any) -> bool:
+    # A quick release is refused by a 0. If a failover loses it, the lock is only free later.
+    return body is ASKING or (isinstance(body, ScriptCall) and body.refusal != 0)

@@ -1,0 +1,200 @@
+"""A Redis server that may have forgotten a lease lets nobody in early, and one that has kept all delays nobody."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+pytest.importorskip("redis")
+
+from holdfast._transport.redis.script import Script
+from holdfast.engines.redis import marker
+from holdfast.lab.proxy import TcpProxy
+from holdfast.lab.servers import eventually
+from holdfast.lab.servers.quorum import SYNCED
+from holdfast.lab.servers.redis import RedisServer
+from holdfast.lab.servers.redis_deployments import RedisCluster, ask, info
+from tests.engines.redis.test_cluster import Move, has_caught_up, name_on
+from tests.support.redis_live import LiveRedis, Waiter
+
+pytestmark = pytest.mark.live
+
+Connect = Callable[..., Any]
+
+MARKER = "holdfast:{:}:marker"
+
+
+@pytest.fixture(autouse=True)
+def checks_each_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("holdfast.engines.redis.witness.CHECK_S", 0.0)
+
+
+@pytest.fixture
+def synced(tmp_path: Path) -> Iterator[RedisServer]:
+    (tmp_path / "synced").mkdir()
+    with RedisServer(tmp_path / "synced", *SYNCED) as server:
+        yield server
+
+
+def is_let_in(client: Any, name: str = "x", ttl_s: float = 600.0) -> bool:
+    """Return whether the client gets a free lock at once."""
+    client.cell(name).read()  # unlike try_acquire(), this is repeated on a new connection
+    lease = client.lock(name, ttl_s=ttl_s).try_acquire()
+    if lease is not None:
+        lease.release()
+    return lease is not None
+
+
+def test_after_a_restart_without_data_a_waiter_gets_the_lock_only_when_the_lost_lease_is_over(
+    server: LiveRedis, connect: Connect
+) -> None:
+    lease = connect(server.url).lock("x", ttl_s=3.0, renew=False).acquire()
+    waiter = Waiter(server, connect(server.url), ttl_s=3.0, timeout_s=60)
+    server.restart()
+    following = waiter.entered()
+    assert following.token > lease.token
+    assert not lease.is_held
+
+
+def test_a_new_client_waits_on_an_empty_server_only_with_recovery_s(server: LiveRedis, connect: Connect) -> None:
+    assert is_let_in(connect(server.url))
+    assert not is_let_in(connect(f"{server.url}?recovery_s=600"))
+
+
+def test_even_a_new_client_notices_a_server_that_was_restarted_from_a_snapshot(
+    server: LiveRedis, connect: Connect
+) -> None:
+    assert is_let_in(connect(server.url))
+    server.client.save()
+    server.restart()
+    assert not is_let_in(connect(server.url))
+    assert not is_let_in(connect(server.url))
+    assert is_let_in(connect(f"{server.url}?recovery_s=0"))
+
+
+def test_a_restart_of_a_server_that_syncs_each_write_delays_nobody_unless_its_files_are_older(
+    synced: RedisServer, connect: Connect, tmp_path: Path
+) -> None:
+    client = connect(synced.url)
+    assert is_let_in(client)
+    shutil.copytree(synced.folder, tmp_path / "backup")
+    synced.restart()
+    assert is_let_in(client)
+    assert is_let_in(connect(synced.url))
+    synced.kill()
+    shutil.copytree(tmp_path / "backup", synced.folder, dirs_exist_ok=True)
+    synced.start()
+    assert is_let_in(connect(synced.url))  # no client can know that has not seen the later state
+    assert not is_let_in(client)
+
+
+@pytest.mark.parametrize("may_ask", ["+info", "-info"])
+def test_a_flush_is_noticed_also_where_info_and_config_are_refused(
+    server: LiveRedis, connect: Connect, may_ask: str
+) -> None:
+    server.client.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all", "-config", may_ask)
+    client = connect(server.url.replace("://", "://app:pw@"))
+    for _ in range(5):
+        assert is_let_in(client)
+    assert sum(entry["count"] for entry in server.client.acl_log()) <= 2
+    server.client.flushall()
+    assert not is_let_in(client)
+
+
+def test_a_marker_that_expired_while_the_client_was_idle_delays_nobody(
+    server: LiveRedis, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = connect(server.url)
+    assert is_let_in(client)
+    assert 0 < server.client.ttl(MARKER) <= marker.KEPT_S
+    monkeypatch.setattr(marker, "KEPT_S", 0)
+    server.client.delete(MARKER)
+    assert is_let_in(client)
+
+
+def test_a_cache_that_keeps_evicting_other_keys_still_grants_locks(server: LiveRedis, connect: Connect) -> None:
+    client = connect(server.url)
+    assert is_let_in(client)
+    server.client.config_set("maxmemory-policy", "volatile-ttl")
+    server.client.config_set("maxmemory-samples", 64)
+    server.client.config_set("maxmemory", server.client.info()["used_memory"] + (2 << 20))
+    for number in range(200):
+        server.client.set(f"page {number}", bytes(50_000), ex=300)
+    assert server.client.info()["evicted_keys"] > 0
+    assert is_let_in(client)
+
+
+@pytest.mark.parametrize(("step_s", "is_harmless"), [(3600, False), (-3600, True)])
+def test_a_clock_that_jumps_forward_is_noticed(
+    server: LiveRedis, connect: Connect, monkeypatch: pytest.MonkeyPatch, step_s: int, is_harmless: bool
+) -> None:
+    client = connect(server.url)
+    assert is_let_in(client)
+    stepped = marker.MARK.source.decode().replace("call('TIME')", f"call('TIME') time[1] = time[1] + {step_s}")
+    monkeypatch.setattr(marker, "MARK", Script(stepped))
+    assert is_let_in(client) is is_harmless
+
+
+def test_a_promotion_is_known_to_every_client_with_its_age_and_a_new_replica_delays_nobody(
+    server: LiveRedis, connect: Connect, tmp_path: Path
+) -> None:
+    server.client.config_set("repl-diskless-sync-delay", 0)
+    (tmp_path / "replica").mkdir()
+    proxy = TcpProxy(server.port)
+    try:
+        client = connect(proxy.url)
+        assert is_let_in(client)
+        with RedisServer(tmp_path / "replica", "--replicaof", "127.0.0.1", str(server.port)) as replica:
+            eventually(lambda: info(replica.port, "INFO REPLICATION")["master_link_status"] == "up")
+            assert is_let_in(client)
+            ask(replica.port, "REPLICAOF", "NO", "ONE")
+            assert not is_let_in(connect(replica.url))
+            ask(replica.port, "HINCRBY", MARKER, "promoted", -300_000)
+            proxy.target = ("127.0.0.1", replica.port)
+            proxy.cut()
+            for one in (client, connect(replica.url)):
+                assert is_let_in(one, ttl_s=200.0)
+                assert not is_let_in(one, ttl_s=600.0)
+    finally:
+        proxy.close()
+
+
+def test_an_address_that_leads_to_another_server_of_any_age_is_noticed(
+    server: LiveRedis, synced: RedisServer, connect: Connect
+) -> None:
+    proxy = TcpProxy(server.port)
+    try:
+        client = connect(proxy.url)
+        assert is_let_in(client)
+        proxy.target = ("127.0.0.1", synced.port)
+        proxy.cut()
+        assert not is_let_in(client)
+    finally:
+        proxy.close()
+
+
+@pytest.mark.slow
+def test_in_a_cluster_only_the_promoted_primary_lets_wait_and_a_moved_slot_is_no_loss(
+    tmp_path: Path, connect: Connect
+) -> None:
+    with RedisCluster(tmp_path) as cluster:
+        client = connect(cluster.url, patience_s=30)
+        names = [name_on(cluster, node) for node in cluster.servers[:3]]
+        assert all(is_let_in(client, name) for name in names)
+        old, new = cluster.servers[1], cluster.servers[4]
+        eventually(lambda: has_caught_up(old))
+        new.ask("CLUSTER", "FAILOVER")
+        eventually(lambda: all(new.port in [s[2][1] for s in one.ask("CLUSTER", "SLOTS")] for one in cluster.servers))
+        for one in (client, connect(cluster.url, patience_s=30)):
+            eventually(lambda one=one: not is_let_in(one, names[1]))
+            assert is_let_in(one, names[0])
+            assert is_let_in(one, names[2])
+        # The marker of the third primary moves to the first, which then has its own too.
+        Move(cluster, 2 * 16384 // 3).end()
+        for one in (client, connect(cluster.url, patience_s=30)):
+            assert is_let_in(one, names[0])
+            assert is_let_in(one, names[2])
