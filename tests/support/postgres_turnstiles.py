@@ -28,8 +28,8 @@ class Checked:
         self.database = database
         self.turnstile = Turnstile(kind, name, 1)
         self.queue: ClaimQueue | None = None
-        self.closed = {""}
-        """The inboxes that have no open connection."""
+        self.closed: set[str] = set()
+        """The inboxes whose registered connection has closed."""
         self.turn_locks: dict[str, tuple[bytes, bytes]] = {}
         """The arguments of `pass_on`, for the claims that have taken a turn lock."""
         self._tombstones: dict[str, Tombstone] = {}

@@ -70,6 +70,7 @@ class RandomSteps:
 def close_or_reconnect(database: Database, names: list[Checked], inbox: str, how: str) -> None:
     """Register a client, or make its connection look closed, or its process id taken by a later connection."""
     database.main.sql(f"UPDATE @.client SET {how} WHERE inbox = '{inbox}'" if how else f"SELECT @.tie('{inbox}')")
+    database.main.sql("UPDATE @.client SET missed = NULL")  # the reference never forgets a registration
     for name in names:
         (name.closed.add if how else name.closed.discard)(inbox)
 

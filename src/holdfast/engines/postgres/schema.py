@@ -91,12 +91,8 @@ READ_ENTRIES = Statement(
     " LEFT JOIN @schema@.entry e ON e.cell = c.id AND ($2 OR e.key = ANY ($3)) WHERE c.name = $1",
 )
 """Like `READ` without the value: one row for each entry, which starts with the cell's version, token and claim."""
-DROP = Statement(
-    "drop",
-    (BYTEA,),
-    sql="SELECT @schema@.drop($1) OR (SELECT @schema@.drop($1) IS NULL FROM @schema@.open($1, '', 0, '', 0))",
-)
-"""A missing cell is made and dropped. Only a commit that writes waits for the standby, which may lack the first try."""
+DROP = Statement("drop", (BYTEA,), sql="SELECT @schema@.drop($1) <> accepted FROM @schema@.open($1, '', 0, '', 0)")
+"""Opening under no lock is accepted only if it makes the cell. So even a retry writes, and waits for the standby."""
 PING = Statement("now_us", ())
 NOTIFY = Statement("notify", (TEXT, TEXT), sql="SELECT pg_catalog.pg_notify($1, $2)")
 PREPARED = (ENTER, LEAVE, RENEW, OPEN, PUT)
