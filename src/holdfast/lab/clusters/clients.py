@@ -29,7 +29,7 @@ SIDES = ("near", "far")
 """A cut leaves the near clients with the old primary, and the far ones with the majority."""
 
 CLIENTS = 3
-"""The lasting clients of each side. Each names another server first, and leads an election of its own."""
+"""How many busy clients each side has, and how many idle ones. Each of them names another server first."""
 
 CELLS = ("shared", *(f"kept-{side}" for side in SIDES))
 """Each is written under the lock of the same name."""
@@ -93,6 +93,8 @@ class Side:
         self.recorder = Recorder(Writer(folder, name))
         self.sightings = Sightings(self.recorder)
         self.clients = [connect(url) for url in urls]
+        # A busy client finds a dead connection or a new server before its renewal does, so the leaders are idle.
+        self.idlers = [connect(url) for url in urls]
         self.turned, self.wrote, self.holds = threading.Event(), threading.Event(), threading.Semaphore(0)
         self._arrivals = itertools.count()
 
@@ -140,6 +142,13 @@ class Side:
                         time.sleep(2 * PACE_S)
                 time.sleep(2 * PACE_S)
 
+    def keep_quietly(self) -> None:
+        lease = self.idlers[0].lock(f"quiet-{self.name}", ttl_s=self.ttl_s).acquire(WAIT_S)
+        with self.sightings.holding(f"{self.name}-idle-0", lease):
+            self.holds.release()
+            while lease.is_held:
+                time.sleep(PACE_S)
+
     def _add(self, name: str, cell: OpenCell) -> None:
         # An entry for each write, since a value that is written whole would bring lost writes back.
         element = self.recorder.new_id()
@@ -147,16 +156,17 @@ class Side:
             cell.set(element, b"1")
 
     def lead(self, side: str, number: int) -> None:
-        leadership = self.clients[number].election(f"seat-{side}-{number}", self.ttl_s).campaign(timeout_s=WAIT_S)
-        with self.sightings.holding(f"{self.name}-{number}", leadership):
+        leadership = self.idlers[number].election(f"seat-{side}-{number}", self.ttl_s).campaign(timeout_s=WAIT_S)
+        with self.sightings.holding(f"{self.name}-idle-{number}", leadership):
             self.holds.release()
             while leadership.is_leader:
                 time.sleep(PACE_S)
 
     def intrude(self, who: str, client: Client) -> None:
-        """Try the lock that the other side keeps, and then one whose name is new, which any primary would grant."""
+        """Try the locks that the other side keeps, and then one whose name is new, which any primary would grant."""
         period = int(now() / RACE_S)
-        for name, until in ((f"kept-{self.other}", 0.0), (f"race-{period}", (period + 1) * RACE_S)):
+        ends = {f"quiet-{self.other}": 0.0, f"kept-{self.other}": 0.0, f"race-{period}": (period + 1) * RACE_S}
+        for name, until in ends.items():
             if (lease := client.lock(name, ttl_s=self.ttl_s).try_acquire()) is not None:
                 with self.sightings.holding(who, lease):
                     time.sleep(max(2 * PACE_S, until - now()))
@@ -174,11 +184,12 @@ class Side:
         self.wrote.wait()
         yield "working"
         self.repeat(PACE_S, self.keep)
+        self.repeat(PACE_S, self.keep_quietly)
         for number in range(CLIENTS):
             self.repeat(PACE_S, self.lead, self.name, number)
             # Spread the renewals over their period, so that any outage meets one.
             time.sleep(self.ttl_s / 3 / CLIENTS)
-        for _ in range(CLIENTS + 1):
+        for _ in range(CLIENTS + 2):
             self.holds.acquire()
         yield "leading"
         for number in range(CLIENTS):

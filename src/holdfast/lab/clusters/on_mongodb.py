@@ -20,7 +20,7 @@ class ReplicaSet(Deployment[MongoServer]):
         self._direct = {member: self._client(member.direct_url, 2.0) for member in self.members}
 
     def _client(self, url: str, timeout_s: float) -> Any:
-        client: Any = pymongo.MongoClient(url, timeoutMS=round(1000 * timeout_s), w="majority", connect=False)
+        client = pymongo.MongoClient[Any](url, timeoutMS=round(1000 * timeout_s), w="majority", connect=False)
         self.ground.stack.callback(client.close)
         return client
 

@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 
 import redis
 from redis.backoff import NoBackoff
-from redis.cluster import ClusterNode as Address
 from redis.retry import Retry
 
 from ..servers import ServerProcess
@@ -199,7 +198,7 @@ class RedisShards(_OnRedis[ClusterNode]):
         return all(map(agrees, self.members)) and any(map(self._follows, self.members))
 
     def client_write(self) -> Write:
-        nodes = [Address("127.0.0.1", self.front(node.port)) for node in self.members]
+        nodes = [library.cluster.ClusterNode("127.0.0.1", self.front(node.port)) for node in self.members]
         client = library.RedisCluster(startup_nodes=nodes, **TIMEOUTS)
         self.ground.stack.callback(client.disconnect_connection_pools)
         return lambda: self._write(client)
@@ -259,7 +258,7 @@ class IndependentRedis(_OnRedis[RedisServer]):
         # Any two of three are neighbours, so some member's write succeeds exactly while a majority is there.
         neighbour = self.members[self.members.index(member) - 1]
         clients = [self._client(one.port, 1.0) for one in (member, neighbour)]
-        return lambda: [self._write(client) for client in clients]
+        return lambda: [client.set("probe", "1") for client in clients]
 
     def client_write(self) -> Write:
         # Redlock asks the servers in turn, with a timeout that is short beside the lease.
