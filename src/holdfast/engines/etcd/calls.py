@@ -90,7 +90,8 @@ class EtcdCalls:
             return replies
 
         if not members.needs_login:
-            return run(members.handshake(connection), exchange)
+            run(members.handshake(connection), exchange)
+            return
         try:
             # All threads share one login. This is within the `try`, because an interruption can come as soon as the
             # mutex is acquired.
