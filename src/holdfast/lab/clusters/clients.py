@@ -39,6 +39,7 @@ TURN = "turn"
 """The text of the note for each acquisition of the lock that nobody else wants."""
 
 LOOK_S = 0.1
+STALL_S = 1.0
 PACE_S = 0.2
 WAIT_S = 60.0
 RACE_S = 2.0
@@ -96,6 +97,7 @@ class Side:
         # A busy client finds a dead connection or a new server before its renewal does, so the leaders are idle.
         self.idlers = [connect(url) for url in urls]
         self.turned, self.wrote, self.holds = threading.Event(), threading.Event(), threading.Semaphore(0)
+        self._looked_at = now()
         self._arrivals = itertools.count()
 
     def repeat(self, pause_s: float, work: Callable[..., None], *arguments: Any) -> None:
@@ -114,6 +116,9 @@ class Side:
 
     def watch(self) -> None:
         self.sightings.look()
+        since, self._looked_at = self._looked_at, now()
+        if self._looked_at - since > STALL_S:
+            self.recorder.write("stalled", at=since, until=self._looked_at)
 
     def take_turn(self) -> None:
         lease = self.clients[0].lock(f"alone-{self.name}", ttl_s=self.ttl_s).acquire(WAIT_S)

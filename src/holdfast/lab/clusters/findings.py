@@ -36,6 +36,8 @@ class ClusterFindings:
     """The longest time between two acquisitions of a free lock."""
     client_pause_s: float | None = None
     """The longest time between two writes of the server's own client."""
+    stall_s: float = 0.0
+    """The longest time, if over a second, for which a busy machine held up the thread that looks at the leases."""
     problems: list[str] = field(default_factory=list[str])
     """Whatever else went wrong, in the clients or in the scenario itself."""
 
@@ -58,6 +60,8 @@ class ClusterFindings:
         notes = [event for event in events if event["what"] == "note"]
         turns = (note["at"] for note in notes if note["text"] == TURN and note["who"] == "far")
         self.pause_s = longest_pause_s(turns, began, ended)
+        stalls = (event["until"] - event["at"] for event in events if event["what"] == "stalled")
+        self.stall_s = round(max(stalls, default=0.0), 2)
         self.problems += sorted({note["text"] for note in notes if note.get("is_crash")})
 
 

@@ -17,7 +17,8 @@ class ReplicaSet(Deployment[MongoServer]):
     def __init__(self, ground: Ground) -> None:
         super().__init__(ground)
         self.members = [self.own(MongoServer(self.new_folder(str(number)))) for number in range(3)]
-        self._direct = {member: self._client(member.direct_url, 2.0) for member in self.members}
+        # With a timeout, PyMongo would repeat a write to a secondary without a pause until the timeout is over.
+        self._direct = {member: self._client(f"{member.direct_url}&retryWrites=false", 2.0) for member in self.members}
 
     def _client(self, url: str, timeout_s: float) -> Any:
         client = pymongo.MongoClient[Any](url, timeoutMS=round(1000 * timeout_s), w="majority", connect=False)

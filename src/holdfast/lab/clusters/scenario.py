@@ -205,6 +205,8 @@ def run_scenarios(
             f"  cluster away: {seconds(found.away_s)}; longest pause: holdfast {seconds(found.pause_s)}, "
             f"{CLUSTERS[cluster].client} {seconds(found.client_pause_s)}"
         )
+        if found.stall_s:
+            show(f"  the machine is too busy for exact figures: it held clients up for {seconds(found.stall_s)}")
         for aim in aims.shortfalls(found):
             if excuse := aims.excuse_for(found, aim):
                 show(f"  expected: {aim}. {excuse.reason}")
