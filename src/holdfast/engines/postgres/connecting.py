@@ -20,8 +20,11 @@ from .target import Postgres
 NEXT_HOST_S = 0.25
 """How long a host may stay silent before the next one is tried beside it."""
 
-CAN_CANCEL = pq.version() >= 170000 and psycopg.capabilities.has_cancel_safe()
-"""An older libpq can only cancel without a timeout, and so would hang with its server."""
+AGAIN_S = 1.0
+"""How often a host that has refused is asked again. Each attempt of each client costs it a process."""
+
+CAN_CANCEL = psycopg.capabilities.has_cancel_safe()
+"""Before version 17, libpq can only cancel without a timeout, and so would hang with its server."""
 
 _CANNOT_SERVE = ("FATAL:", "session is read-only")
 """What libpq says about a server that is starting, stopping, full or a standby."""
@@ -45,7 +48,7 @@ def connect(target: Postgres, timeout_s: float) -> Any:
             if hosts and now >= next_at:
                 ready = [pq.PGconn.connect_start(hosts[0])]
                 pending[ready[0]], untried = hosts.popleft(), untried - 1
-                next_at = now + min(NEXT_HOST_S, (until - now) / (len(hosts) + 1) if untried > 0 else NEXT_HOST_S)
+                next_at = now + (min(NEXT_HOST_S, (until - now) / (untried + 1)) if untried > 0 else AGAIN_S)
             else:
                 writes = [pg.socket for pg in pending if steps[pg] == pq.PollingStatus.WRITING]
                 wake_at = min(until, next_at) if hosts else until
