@@ -120,6 +120,18 @@ def test_partitions_are_owned_only_afterwards():
     Api("aio").run(scenario)
 
 
+def test_a_worker_gets_the_smallest_id_afterwards_and_does_not_try_all_meanwhile(api):
+    async def scenario(hf):
+        watched(hf)
+        forget(hf)
+        with pytest.raises(AcquireTimeout, match="forgotten"):
+            await go(hf.worker_id("w", 1024, ttl_s=TTL_S, timeout_s=2))
+        assert hf.engine.calls < 1024
+        assert (await go(hf.worker_id("w", 1024, ttl_s=TTL_S, timeout_s=60))).number == 0
+
+    api.run(scenario)
+
+
 def test_what_the_engine_has_kept_goes_on_and_what_guards_nothing_does_not_wait(api):
     async def scenario(hf):
         continuity = watched(hf)

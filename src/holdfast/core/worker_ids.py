@@ -34,7 +34,7 @@ async def acquire(
     check_name(f"{check_name(name)}/{check_count('count', count, 65_536) - 1}")
     ttl_s, until = ttl_of(engine.capabilities, ttl_s), deadline(runtime, timeout_s)
     while True:
-        start = 0
+        start, why = 0, f"all {count} worker ids of {name!r} are taken: stop a process, or raise count"
         while start < count:
             session.refuse_closed()
             end = min(count, max(FIRST_LOOKS, 2 * start))
@@ -46,7 +46,10 @@ async def acquire(
                     lease = new_lease(session, claim_state)
                     if await leases.try_acquire(session, claim_state):
                         return leases.hand_out(lease)
+                    if session.renewer.doubt_s(claim_state):  # all other numbers would be refused too
+                        end, why = count, f"the engine may have forgotten some worker ids of {name!r}: wait longer"
+                        break
             start = end
         if runtime.now() >= until:
-            raise AcquireTimeout(f"all {count} worker ids of {name!r} are taken: stop a process, or raise count")
+            raise AcquireTimeout(why)
         await runtime.sleep(max(0.0, min(until - runtime.now(), RETRY_S * (0.5 + runtime.random()))))
