@@ -59,6 +59,8 @@ class Bug(NamedTuple):
         source = textwrap.dedent(inspect.getsource(function))
         assert source.count(self.right) == 1
         defined: dict[str, Any] = {}
+        # Outside its class, a function has no `super()` without arguments.
+        source = source.replace("super()", f"super({function.__qualname__.partition('.')[0]}, self)")
         exec(source.replace(self.right, self.wrong), function.__globals__, defined)
         patch.setattr(self.owner, self.function, defined[self.function])
 
