@@ -211,7 +211,10 @@ def test_those_who_wait_while_one_holds_all_get_it_after(sqlite_url: str) -> Non
         assert crew.contest(0.2, 0.0).calls > 0
 
 
-def test_calls_are_the_commands_that_a_redis_is_sent(redis_session: RedisServer, redis_url: str) -> None:
+def test_calls_are_the_commands_that_a_redis_is_sent(
+    redis_session: RedisServer, redis_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("holdfast.engines.redis.witness.CHECK_S", 3600.0)  # the marker's check is nobody's call
     ours = contender(redis_url)
     with ours:
         pass

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -12,7 +13,10 @@ import pytest
 pytest.importorskip("redis")
 
 from holdfast._transport.redis.script import Script
+from holdfast.continuity import Continuity
 from holdfast.engines.redis import marker
+from holdfast.engines.redis.keys import RedisKeys
+from holdfast.engines.redis.witness import Witness
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import SYNCED
@@ -198,3 +202,31 @@ def test_in_a_cluster_only_the_promoted_primary_lets_wait_and_a_moved_slot_is_no
         for one in (client, connect(cluster.url, patience_s=30)):
             assert is_let_in(one, names[0])
             assert is_let_in(one, names[2])
+
+
+@pytest.mark.slow
+def test_a_node_whose_markers_slot_has_moved_away_is_still_checked(tmp_path: Path, connect: Connect) -> None:
+    with RedisCluster(tmp_path, replicas=False) as cluster:
+        node = cluster.servers[1]
+        name = name_on(cluster, node)
+        busy, idle = connect(cluster.url, patience_s=30), connect(cluster.url, patience_s=30)
+        assert is_let_in(busy, name)
+        assert is_let_in(idle, name)
+        move = Move(cluster, 16384 // 3)
+        move.keys()
+        assert is_let_in(busy, name)
+        move.end()
+        assert is_let_in(busy, name)
+        node.restart()
+        eventually(cluster.is_settled)
+        assert not is_let_in(busy, name)
+        assert not is_let_in(idle, name)
+
+
+def test_a_new_connection_is_checked_even_if_another_has_just_been() -> None:
+    class Overtaken(Witness):
+        def slots(self) -> None:
+            self._check_at = math.inf  # as by the reply to another thread's check
+
+    (call,) = next(Overtaken(marker.Markers(RedisKeys("", False), Continuity())).greet("here")).bodies
+    assert call.script is marker.MARK

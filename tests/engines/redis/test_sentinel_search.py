@@ -53,6 +53,8 @@ class Servers:
         host, port = self.named_by[where].split(":")
         state = {"ip": host, "port": port, "flags": "master", "config-epoch": "1", "num-slaves": "1"}
         state |= self.states.get(where, {})
+        if "refuses" in state:
+            return [ErrorReply("NOPERM"), [host.encode(), port.encode()]]
         return [[word.encode() for pair in state.items() for word in pair], [host.encode(), port.encode()]]
 
     def find(self) -> str:
@@ -128,6 +130,7 @@ OLDER, BUSY, DOWN = {"config-epoch": "0"}, {"flags": "master,failover_in_progres
         pytest.param("aaa", {"s2:1": BUSY}, OutcomeUnknown, id="the last has begun a failover"),
         pytest.param("aaa", {"s0:1": DOWN, "s1:1": DOWN}, OutcomeUnknown, id="most cannot reach it"),
         pytest.param("aab", {"s0:1": OLDER, "s1:1": OLDER}, Replaced, id="most have missed the failover from it"),
+        pytest.param("aab", {f"s{n}:1": {"refuses": ""} for n in range(3)}, Replaced, id="none tells its epoch"),
     ],
 )
 def test_sentinels_vouch_only_for_a_primary_whose_replacement_has_not_begun(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -104,10 +105,10 @@ def test_without_its_replica_a_primary_serves_by_the_word_of_the_sentinels_over_
     service.sentinels[0].kill()
     asked = service.sentinels[1].port
     before = int(info(asked, "INFO STATS")["total_connections_received"])
-    for _ in range(200):
-        client.lock("x").acquire().release()
+    with ThreadPoolExecutor(40) as threads:
+        list(threads.map(lambda n: client.lock(f"n{n}", ttl_s=120).acquire().release(), range(200)))
     renewed(lease, client)
-    assert int(info(asked, "INFO STATS")["total_connections_received"]) - before < 100
+    assert int(info(asked, "INFO STATS")["total_connections_received"]) - before < 15
 
 
 def test_tasks_share_their_waits_for_the_replicas_and_wait_replicas_0_sends_none(

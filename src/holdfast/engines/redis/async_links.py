@@ -147,7 +147,7 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
         connection = await self.reach(timeout_s)
         try:
             if self._witness is not None:
-                await self._inquire(self._witness.greet(), until, connection)
+                await self._inquire(self._witness.greet(connection.where), until, connection)
         except BaseException:
             connection.close()
             raise

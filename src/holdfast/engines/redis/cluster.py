@@ -45,6 +45,9 @@ class NodeWitness(Witness):
     def slots(self) -> frozenset[int]:
         return self._map.slots_of(self._node)
 
+    def slots_have_moved(self) -> None:
+        self._map.stale = True
+
     @property
     def replicas(self) -> int:
         return self._map.replicas.get(self._node, 0)

@@ -41,6 +41,7 @@ T = TypeVar("T")
 MAX_CONNECTIONS = 64
 """The size of a link's pool. When all are in use, a thread waits. Renewals never wait, and may exceed the limit."""
 
+PEER_CONNECTIONS = 4
 
 MIN_RECONNECT_INTERVAL_S = 0.2
 """The least time between reconnects for refused writes. After a failover, many requests are refused at once."""
@@ -128,7 +129,7 @@ class RedisLink(RedisLinkBase):
         connection = self.reach(timeout_s)
         try:
             if self._witness is not None:
-                self._inquire(self._witness.greet(), until, connection)
+                self._inquire(self._witness.greet(connection.where), until, connection)
         except BaseException:
             connection.close()
             raise
@@ -144,14 +145,13 @@ class RedisLink(RedisLinkBase):
         if query.server is None:
             assert own is not None
             return _exchange(own, list(query.bodies), timeout_s)
-        # Without waiting, since the threads that use the other pool may be waiting for this one.
-        return (self._shared_peer or self._peer)(query.server).exchange(query.bodies, timeout_s, waits=False)
+        return (self._shared_peer or self._peer)(query.server).exchange(query.bodies, timeout_s)
 
     def _peer(self, server: RedisTarget) -> RedisLink:
         if self._closed:
             raise Misuse("this client is closed")
         key = server.where, "password" in server.options
-        return self._nodes.get(key) or self._nodes.setdefault(key, RedisLink(server, self._channel_of))
+        return self._nodes.get(key) or self._nodes.setdefault(key, _PeerLink(server, self._channel_of))
 
     def _leave_server(self) -> None:
         self._has_left_server = True
@@ -278,6 +278,13 @@ class RedisLink(RedisLinkBase):
         for node in list(self._nodes.values()):
             node.abandon()
         self._start()
+
+
+class _PeerLink(RedisLink):
+    """A link that only asks who leads. When a replica fails, all threads of all clients do that at once."""
+
+    def _new_pool(self) -> ConnectionPool[RedisConnection]:
+        return ConnectionPool(PEER_CONNECTIONS, self._connect, f"Redis at {self._server.where}")
 
 
 def _exchange(connection: RedisConnection, bodies: list[Any], timeout_s: float) -> list[Any]:

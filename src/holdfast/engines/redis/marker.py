@@ -91,13 +91,15 @@ class Markers:
         self.continuity = continuity
         self._keys = keys
         self._known: dict[int | None, Sighting] = {}
+        self._lives: dict[str, tuple[bytes, bytes]] = {}  # by node, since its marker's slot may move away
 
-    def check(self, slots: Collection[int] | None) -> Generator[Any, Any, Sighting | None]:
-        """Yield commands, receive their replies, and report any loss. In a cluster, the primary has ``slots``.
+    def check(
+        self, where: str, slots: Collection[int] | None, part: int | None
+    ) -> Generator[Any, Any, Sighting | None]:
+        """Yield commands, receive their replies, and report any loss. Return None if the script has not run.
 
-        Return None if the server has not run the script.
+        In a cluster, the primary at ``where`` has ``slots``, and the marker is in the slot ``part``.
         """
-        part = None if slots is None else min(slots)
         # This is read before the call, since a concurrent call may find a later marker, which looks like a rollback.
         known, sent = self._known.get(part), clock.now()
         # Each refused INFO would make an entry in the server's ACL log.
@@ -110,13 +112,16 @@ class Markers:
         if known is None:
             self.continuity.saw(None, max(found.uptime, found.now - found.born) / 1000, part=part, covers=covers)
         losses = list(_losses(known, found, is_cluster=slots is not None))
+        run, former = self._lives.get(where, (found.run, found.former))
+        if known is None and (found.run != run or found.former not in (b"", former)):
+            losses.append(("a node of Redis was restarted or promoted", 0 if found.former else found.uptime))
         if found.started != (known.started if known else 0):
             is_older = known is not None and found.ended < known.now
             if is_older or not is_synced((yield GET_SYNCING)):
                 losses.append(("Redis was restarted, and may lack its last writes", found.now - found.started))
         for why, age_ms in losses:
             self.continuity.lost(why, max(0, age_ms) / 1000, part=part, covers=covers)
-        self._known[part] = found
+        self._known[part], self._lives[where] = found, (found.run, found.former)
         return found
 
     def _is_in(self, slots: Collection[int], turnstile: Turnstile) -> bool:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ..._transport.connection_pool import IDLE_S, ConnectionPool
 from ..._transport.redis.connections import RedisConnection, SharedRedisConnection, open_connection
@@ -22,15 +22,12 @@ from ..._transport.redis.target import RedisTarget
 from ..._transport.urls import ONLY_SERVICE
 from ..._util.clock import monotonic
 from ...continuity import Continuity
-from ...contract import Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from .async_links import AsyncRedisLink
 from .deployments import SentinelAddresses
 from .links import MAX_CONNECTIONS, RedisLink
 from .witness import Query, Replaced, Witness
-
-T = TypeVar("T")
 
 ROLE_AND_PING = pack("ROLE"), pack("PING")
 """ROLE shows whether a server is a replica, and PING fails while it loads its data.
@@ -47,7 +44,7 @@ class Opinion(NamedTuple):
 
     primary: str
     epoch: int
-    """The number of the failover that chose the primary."""
+    """The number of the failover that chose the primary, or -1 if the Sentinel refuses to tell."""
     flags: Sequence[bytes]
     replicas: int
 
@@ -127,7 +124,7 @@ class PrimarySearch:
         ours = [one for one in opinions if one.primary == where]
         epoch = max((one.epoch for one in ours), default=-1)
         # One that has missed a failover has a lower epoch.
-        if later := [one for one in opinions if one.epoch > epoch]:
+        if later := [one for one in opinions if one.primary != where and not 0 <= one.epoch <= epoch]:
             return Replaced(f"Redis at {where} has replied, but Sentinel has replaced it by {later[0].primary}")
         if any(b"failover_in_progress" in one.flags for one in ours):
             return OutcomeUnknown(f"Redis at {where} has replied, but Sentinel has begun to replace it")
@@ -153,7 +150,7 @@ class PrimarySearch:
         # Until a failover ends, its Sentinel names the new primary, but has the flags of the old one.
         flags = fields[b"flags"].split(b",") if [fields.get(b"ip"), fields.get(b"port")] == address else []
         where = f"{address[0].decode()}:{int(address[1])}"
-        return Opinion(where, int(fields.get(b"config-epoch", 0)), flags, int(fields.get(b"num-slaves", 1)))
+        return Opinion(where, int(fields.get(b"config-epoch", -1)), flags, int(fields.get(b"num-slaves", 1)))
 
     def _only_service(self) -> Generator[Query, list[Any], str]:
         """Return the name of the service that the Sentinels watch. Raises `Misuse` unless there is exactly one."""
@@ -297,7 +294,6 @@ class AsyncSentinelLink(AsyncRedisLink):
     ) -> None:
         self._addresses = addresses
         self._search = search
-        self._refresh_at = 0.0
         super().__init__(replace(addresses.primary, where=addresses.where), channel_of, witness)
 
     def _new_link(self) -> AsyncSentinelLink:
@@ -307,21 +303,13 @@ class AsyncSentinelLink(AsyncRedisLink):
         self._search.doubt()
         super()._leave_server()
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
-        await self._refresh(timeout_s)
-        return await super().call(request, timeout_s)
-
     async def _exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
-        await self._refresh(timeout_s)
-        return await super()._exchange(bodies, timeout_s)
-
-    async def _refresh(self, timeout_s: float) -> None:
         idle = self._connection
-        if idle is not None and not idle.closed and idle.is_idle(IDLE_S) and monotonic() >= self._refresh_at:
+        if idle is not None and not idle.closed and idle.is_idle(IDLE_S):
             verdict = await self._inquire(self._search.vouch(idle.where, by_any=True), monotonic() + timeout_s / 2)
-            self._refresh_at = monotonic() + IDLE_S  # a call comes here twice
             if type(verdict) is Replaced:
                 idle.close()
+        return await super()._exchange(bodies, timeout_s)
 
     async def reach(self, timeout_s: float) -> SharedRedisConnection:
         connection: SharedRedisConnection = await self._inquire(self._search.operation(), monotonic() + timeout_s)

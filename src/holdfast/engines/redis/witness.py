@@ -68,14 +68,17 @@ class Witness:
         """Return the primary's hash slots, or None outside a cluster."""
         return None
 
+    def slots_have_moved(self) -> None:
+        """Learn that `slots` is out of date."""
+
     def is_needed(self, bodies: Sequence[Any]) -> bool:
         return monotonic() >= self.due_at and any(map(_must_count, bodies))
 
-    def greet(self) -> Generator[Query, list[Any], None]:
+    def greet(self, where: str) -> Generator[Query, list[Any], None]:
         """Check the marker on a new connection, which may lead to another server. Raises `Unavailable`."""
         self._check_again_at(-math.inf)
         if self.slots() is None:  # a cluster's links check with their first request, when they know the slots
-            _, (reply, *_) = yield from self._send((), ())
+            (reply,) = yield from self._check(where, None, None)
             if isinstance(reply, Exception):
                 raise Unavailable(f"the server did not answer on a new connection: {reply}")
             if type(reply) is ErrorReply and reply.code in ("LOADING", "BUSY"):
@@ -85,7 +88,8 @@ class Witness:
         """Send ``bodies``. Return their replies, with an error in place of each that does not count."""
         overseer, awaited = self.overseer, self._awaited
         waits = [] if overseer is None else [wait_command(awaited, min(ACK_S, timeout_s / 4))]
-        replies, added = yield from self._send(bodies, waits)
+        replies = yield from self._send(where, bodies, waits)
+        replies, added = replies[: len(bodies)], replies[len(bodies) :]
         error = next((reply for reply in added if isinstance(reply, Exception)), None)
         if error is not None and waits:
             error = OutcomeUnknown(f"the primary has replied, but not said whether its replicas confirm that: {error}")
@@ -103,17 +107,33 @@ class Witness:
         return [error if answered else reply for reply, answered in zip(replies, is_answer, strict=True)]
 
     def _send(
-        self, bodies: Sequence[Any], waits: Sequence[bytes]
-    ) -> Generator[Query, list[Any], tuple[list[Any], list[Any]]]:
-        """Send ``bodies``, the check if it is due, and ``waits``. Return the replies to ``bodies``, and the others."""
+        self, where: str, bodies: Sequence[Any], waits: Sequence[bytes]
+    ) -> Generator[Query, list[Any], list[Any]]:
+        """Send ``bodies``, the check if it is due, and ``waits``. Return all replies."""
         now, slots, size = monotonic(), self.slots(), len(bodies)
         if now < self._check_at or (slots is not None and not slots):
-            replies = yield Query(None, [*bodies, *waits])
-            return replies[:size], replies[size:]
+            return (yield Query(None, [*bodies, *waits]))
         if now < self._check_at + CHECK_S:
             self._check_again_at(now + CHECK_S)  # or all requests of a busy client would check until the reply comes
-        check = self._markers.check(slots)
-        replies = yield Query(None, [*bodies, next(check), *waits])
+        replies = yield from self._check(where, slots, min(slots) if slots else None, bodies, waits)
+        if slots and _is_redirected(replies[size]):
+            # Resharding has taken the marker's slot, so one at the other end has to do.
+            self.slots_have_moved()
+            (reply,) = yield from self._check(where, slots, max(slots))
+            moved = OutcomeUnknown(f"the hash slots of Redis at {where} are moving, so its marker was not checked")
+            replies[size] = moved if _is_redirected(reply) else reply
+        return replies
+
+    def _check(
+        self,
+        where: str,
+        slots: Collection[int] | None,
+        part: int | None,
+        before: Sequence[Any] = (),
+        after: Sequence[bytes] = (),
+    ) -> Generator[Query, list[Any], list[Any]]:
+        now, size, check = monotonic(), len(before), self._markers.check(where, slots, part)
+        replies = yield Query(None, [*before, next(check), *after])
         reply = replies[size]
         try:
             while True:
@@ -127,12 +147,16 @@ class Witness:
             connected = -1 if found is None else found.replicas
             self._awaited = self._connected = self.overseer.replicas if connected < 0 else connected
             self._most_connected = max(self._most_connected, self._connected)
-        return replies[:size], replies[size:]
+        return replies
 
     def _check_again_at(self, at: float) -> None:
         self._check_at = at
         if self.overseer is None:
             self.due_at = at
+
+
+def _is_redirected(reply: Any) -> bool:
+    return type(reply) is ErrorReply and reply.code in ("MOVED", "ASK")
 
 
 def _must_count(body: Any) -> bool:
