@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -161,6 +162,30 @@ def test_where_no_node_remembers_the_longest_lease_a_client_that_knew_them_or_ha
     for one in (client, connect(f"{forgetful.url}?recovery_s=600", patience_s=30.0)):
         with pytest.raises(AcquireTimeout):
             one.lock("x", ttl_s=600).acquire(timeout_s=1)
+
+
+@pytest.mark.slow
+def test_nodes_that_sync_may_be_restarted_in_turn_but_all_at_once_they_may_have_been_restored(
+    quorum: QuorumServers, connect: Connect
+) -> None:
+    client = connect(quorum.url, patience_s=30.0)
+    nodes = client.lock("x").acquire().release() or client.session.runtime.link._nodes.all
+
+    def is_served_by(number: int) -> bool:
+        client.lock("x", ttl_s=600).acquire(timeout_s=30).release()
+        run_id = nodes[number].identity and nodes[number].identity.run_id
+        return bool(run_id) and run_id in quorum.servers[number].command("INFO", "server")
+
+    for number, server in enumerate(quorum.servers):
+        eventually(partial(is_served_by, number))
+        server.restart()
+        eventually(partial(is_served_by, number))
+    for server in quorum.servers:
+        server.kill()
+    for server in quorum.servers:
+        server.start()
+    with pytest.raises(AcquireTimeout):
+        client.lock("x", ttl_s=600).acquire(timeout_s=3)
 
 
 @pytest.mark.slow

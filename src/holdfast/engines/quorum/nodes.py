@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, TypeVar, cast
@@ -152,6 +153,7 @@ class QuorumNodes(NodeGroup[int]):
         self.any_sits_out = False
         self.listed: list[str] = []  # the names of all locks, from one page of a listing to the next
         self._readmit_at = 0.0
+        self._maybe_restored: set[QuorumNode] = set()  # those that sync each write, but may have other files now
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         if not identity.is_synced:
@@ -181,9 +183,11 @@ class QuorumNodes(NodeGroup[int]):
         if node.identity is None:
             may_have_forgotten = bool(self._continuity.recovery_s)
         else:
-            may_have_forgotten = identity.run_id != node.identity.run_id and not identity.is_synced
+            may_have_forgotten = identity.run_id != node.identity.run_id
         if may_have_forgotten:
             node.forgot_at = self.now() - identity.uptime_s
+            if identity.is_synced:
+                self._maybe_restored.add(node)
             # A lease from after this time is still on a majority, or on a node that makes the others sit out.
             at = sorted(one.forgot_at for one in self.all)[-self.majority]
             if at > -NEVER_S:
@@ -240,11 +244,17 @@ class QuorumNodes(NodeGroup[int]):
         if self._may_readmit():
             yield from self.readmit()
         try:
-            return (yield from start(self))
+            outcome = yield from start(self)
         except (Unavailable, OutcomeUnknown) as error:
             if not self._may_readmit() or is_late():
                 raise
             may_be_done = isinstance(error, OutcomeUnknown)
+        else:
+            # A quorum that serves between two restarts is being restarted node by node, not restored.
+            with contextlib.suppress(KeyError):  # another thread took the last
+                while self._maybe_restored:
+                    self._maybe_restored.pop().forgot_at = -NEVER_S
+            return outcome
         yield from self.readmit()
         outcome = yield from start(self)
         if may_be_done and isinstance(outcome, CellReply) and not outcome.accepted:
