@@ -25,6 +25,12 @@ def is_let_in(client: Any) -> bool:
     return lease is not None
 
 
+def delete_queue(client: Any) -> None:
+    link = client._engine.blocking_link()
+    assert link.call(client._engine.forget(Turnstile("lock", "x", 1)), 60)
+    link.close()
+
+
 @pytest.mark.parametrize("is_set_up_again", [False, True])
 def test_a_store_that_has_lost_all_documents_lets_nobody_in(is_set_up_again: bool) -> None:
     store = MemoryStore()
@@ -46,13 +52,45 @@ def test_a_queue_that_has_gone_back_lets_nobody_in() -> None:
         assert not is_let_in(client)
 
 
+def test_a_held_queue_that_is_missing_from_a_backup_lets_nobody_in() -> None:
+    store = MemoryStore()
+    with connect(store) as client, connect(store) as holder:
+        client.ping()
+        backup = dict(store._documents)
+        holder.lock("x", ttl_s=300).acquire().detach()
+        assert not is_let_in(client)
+        store._documents.clear()
+        store._documents.update(backup)
+        assert not is_let_in(client)
+
+
+def test_a_second_loss_is_noticed_like_the_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, losses = MemoryStore(), list[str]()
+    with connect(store) as client:
+        client.ping()
+        monkeypatch.setattr(client._engine.continuity, "lost", losses.append)
+        for name in "ab":
+            store._documents.clear()
+            client.lock(name).acquire().release()
+        assert len(losses) == 2
+
+
+def test_a_store_that_was_set_up_again_is_noticed_though_its_floor_has_risen() -> None:
+    store = MemoryStore()
+    with connect(store) as client, connect(store) as newcomer:
+        client.ping()
+        store._documents.clear()
+        assert is_let_in(newcomer)
+        delete_queue(newcomer)
+        assert not is_let_in(client)
+
+
 def test_a_queue_that_another_client_has_deleted_is_no_loss() -> None:
     store = MemoryStore()
     with connect(store) as client, connect(store) as other:
-        assert is_let_in(client)
-        link = other._engine.blocking_link()
-        assert link.call(other._engine.forget(Turnstile("lock", "x", 1)), 60)
-        link.close()
+        with other.lock("x", ttl_s=300):
+            assert not is_let_in(client)
+        delete_queue(other)
         assert is_let_in(client)
 
 

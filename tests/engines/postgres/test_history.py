@@ -168,6 +168,17 @@ def test_a_former_primary_that_returns_is_refused(
 
 
 @pytest.mark.slow
+def test_a_former_primary_is_refused_also_if_a_function_connects(server: LivePostgres, standby: LivePostgres) -> None:
+    promote(standby, server)
+    urls = iter([standby.url])
+    with holdfast.connect(lambda: psycopg.connect(next(urls, server.url)), patience_s=3.0) as client:
+        client.ping()
+        standby.kill()
+        with pytest.raises(Unavailable, match="former primary"):
+            client.ping()
+
+
+@pytest.mark.slow
 def test_a_former_primary_without_its_standby_is_left_for_its_successor(
     server: LivePostgres, standby: LivePostgres, connect: Connect
 ) -> None:

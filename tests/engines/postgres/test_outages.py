@@ -15,6 +15,7 @@ import holdfast
 from holdfast import Misuse, OutcomeUnknown, Unavailable
 from holdfast.engines import engine_for
 from holdfast.engines.postgres import connection, pool
+from holdfast.engines.postgres.target import Postgres
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PgBouncer
 from holdfast.model import Claim, Fence, Turnstile
@@ -124,6 +125,15 @@ def test_many_threads_share_the_connections_of_their_client(
 def test_too_few_connections_are_refused(value: str) -> None:
     with pytest.raises(Misuse, match="max_connections"):
         engine_for(f"postgresql://127.0.0.1:1/postgres?max_connections={value}")
+
+
+@pytest.mark.parametrize("has_listen_url", [False, True])
+def test_a_signal_handler_can_begin_to_listen_while_the_call_that_it_interrupts_has_the_connection(
+    server: LivePostgres, has_listen_url: bool
+) -> None:
+    link: Any = engine_for(Postgres(server.url, listen_url=server.url if has_listen_url else None)).blocking_link()
+    with contextlib.closing(link):
+        assert link._pool.borrow(lambda _: link.listen(print, print, 10.0), 60.0)
 
 
 def test_a_renewal_does_not_wait_for_a_call_that_hangs(server: LivePostgres, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -192,13 +192,21 @@ class DocumentClient:
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         """Cache a new copy of a queue, and deliver the signals that follow from it."""
         self.observed.least_s = max(0.001, 2 * self._documents.requests.read_s)
-        cached = self._queues.get(key)
-        # Tokens rise even if the queue was deleted in between. Only a read that overlaps another may be older than it.
-        if cached and cached.answered_at < known.asked_at and 0 < _progress(known)[0] < _progress(cached)[0]:
-            self._documents.continuity.lost("it has gone back to an earlier state")
+        # Only a read that overlaps another may be older than it.
+        if (cached := self._queues.get(key)) is not None and cached.answered_at < known.asked_at:
+            self._compare(cached, known)
         known = self._queues.keep(key, known)
         self._take_in(key, turnstile, known)
         self._catch_up(key, turnstile, known)
+
+    def _compare(self, earlier: Known[QueueState], later: Known[QueueState]) -> None:
+        """Notice if the backend has lost writes to a queue. Its tokens rise even if it is deleted in between."""
+        floor, queue, token = self._documents.floor, _queue_in(earlier), _progress(earlier)[0]
+        if 0 < _progress(later)[0] < token:
+            self._documents.continuity.lost("it has gone back to an earlier state")
+        elif not _progress(later)[0] and queue and any(one.ends_at > self._clock() for one in queue.claims.values()):
+            # An idle queue may have been deleted by the backend itself or by an older release, which raise no floor.
+            floor.gone = max(floor.gone, token)
 
     def _take_in(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         self._unused.note(key, known)

@@ -91,7 +91,7 @@ class Documents:
     def prepare(self, until: Deadline) -> Steps[None]:
         """Check the backend at its first use, and read its clock if there is no recent reading."""
         if not self._is_ready:
-            yield from self.floor.set_up(functools.partial(self.ask, until))
+            yield from self.floor.read(functools.partial(self.ask, until))
             yield from self.read_clock(until)
             self._is_ready = True
         elif self.timing.is_stale:

@@ -29,35 +29,41 @@ class TokenFloor:
 
     def __init__(self, new_id: Callable[[], str], wall: Callable[[], float], continuity: Continuity) -> None:
         self.token = 0
+        self.gone = 0
+        """The last token of a queue that has gone while it seemed in use. If it was deleted, the floor covers that."""
         self._new_id = new_id
         self._wall = wall
         self._continuity = continuity
         self._fields: dict[str, Any] = {}
 
-    def set_up(self, ask: Ask) -> Steps[None]:
-        """Raise an error if the backend has another layout, or if it is empty and does not enforce compare-and-swap."""
-        if (yield from self.read(ask)) is None:
-            yield from check_store(ask, self._new_id)
-            yield from ask("write", LAYOUT_KEY, self._text(0, None), None)
-            yield from self.read(ask)  # another client may have been first
-        self._continuity.saw(None, max(0.0, self._wall() - self._fields.get("created", 0)))
-
     def read(self, ask: Ask) -> Steps[Document | None]:
-        """Bring `token` up to date, and return the document that has it."""
-        before = self._fields  # not after the read, during which another thread may see a newer document
+        """Bring `token` up to date, and return the document that has it, which is made if it is missing.
+
+        Raises an error if the backend has another layout, or if it is empty and does not enforce compare-and-swap.
+        """
+        before, gone = self._fields, self.gone  # not after the read, during which another thread may see later ones
         found: Document | None = yield from ask("read", LAYOUT_KEY)
+        if found is None:
+            if not before:
+                yield from check_store(ask, self._new_id)
+            yield from ask("write", LAYOUT_KEY, self._text(0, self._wall()), None)
+            found = yield from ask("read", LAYOUT_KEY)  # another client may have been first
         if found is not None and f'"layout":{LAYOUT},' not in found.text:
             raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
         fields: dict[str, Any] = {} if found is None else json.loads(found.text)
-        if before and fields != before and fields.get("floor", 0) <= before.get("floor", 0):
-            # Nobody deletes the document, and each write to it raises the floor.
+        floor, created = fields.get("floor", 0), fields.get("created", 0)  # an older release writes no `created`
+        # Nobody deletes the document, and each write to it raises the floor.
+        is_other = fields != before and (floor <= before.get("floor", 0) or created not in (0, before.get("created")))
+        if not before:
+            self._continuity.saw(None, max(0.0, self._wall() - created))
+        elif is_other or floor < gone:
             self._continuity.lost("it has lost its data, or has gone back to an earlier state")
-        self._fields, self.token = fields, max(self.token, fields.get("floor", 0))
+        self._fields, self.token = fields or before, max(self.token, floor)
+        if self.gone == gone:
+            self.gone = 0
         return found
 
-    def _text(self, floor: int, found: Document | None) -> str:
-        """Return the document that replaces ``found``. An older release writes no time of creation."""
-        created = self._wall() if found is None else self._fields.get("created", 0)
+    def _text(self, floor: int, created: float) -> str:
         return f'{{"layout":{LAYOUT},"id":"{self._new_id()}","floor":{floor},"created":{created}}}'
 
     def cover(self, ask: Ask, token: int, rather: int) -> Steps[None]:
@@ -69,7 +75,7 @@ class TokenFloor:
             if token <= self.token:
                 return
             floor = max(token, rather)
-            text, version = self._text(floor, found), None if found is None else found.version
+            text, version = self._text(floor, self._fields.get("created", 0)), None if found is None else found.version
             if (yield from ask("write", LAYOUT_KEY, text, version)) is not None:
                 self.token = max(self.token, floor)
                 return

@@ -154,7 +154,7 @@ class PostgresConnection:
         state = self._row(history.STATE.replace("@schema@", f'"{schema}"'), until)
         if (layout := state[0].decode() or "unknown") != str(LAYOUT):
             raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
-        self.life = self.target.history.meet(self._place, state, self._lineage(until), "," in self.where)
+        self.life = self.target.history.meet(self._place, state, self._lineage(until))
         if exists == b"t" and current != b"t":
             self.query(extension(schema), until)
             self.has_turns &= self._row(f"SELECT {has_turns(schema)}", until) == [b"t"]

@@ -43,10 +43,10 @@ class History:
         self._server: _Server | None = None
         self._transaction = 0  # the highest id of a transaction that granted or renewed something
 
-    def meet(self, place: tuple[str, str], state: list[bytes], lineage: list[bytes], has_others: bool) -> bytes:
+    def meet(self, place: tuple[str, str], state: list[bytes], lineage: list[bytes]) -> bytes:
         """Judge the primary at ``place`` by its rows of `STATE` and `LINEAGE`, and return its life.
 
-        Raises `Unavailable` if it has been succeeded, and the URL ``has_others`` that may lead to its successor.
+        Raises `Unavailable` if one at another place has succeeded it. At the same place, it has been restored.
         """
         _, life, commits, _, next_transaction, schema, recovered, age_s = state
         last = self._server
@@ -55,7 +55,7 @@ class History:
             self.continuity.saw(None, max(0.0, float(age_s)))
         elif new.database != last.database:
             self._lost("its database or schema was replaced")
-        elif new.timeline < last.timeline and new.place != last.place and has_others:
+        elif new.timeline < last.timeline and new.place != last.place:
             raise Unavailable(
                 f"PostgreSQL at {':'.join(place)} is a former primary, which {':'.join(last.place)} has succeeded: "
                 "make it a standby; if it is meant to replace its successor, restart this process"

@@ -144,6 +144,8 @@ class PostgresLink:
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
         """Implement `listener.Probe`."""
         until = self._system.monotonic() + timeout_s
+        if channel is None and (known := next(iter(self._pool), None)) is not None:
+            return known.pooled
 
         def send(connection: PostgresConnection) -> bool:
             if channel is not None:
@@ -153,7 +155,8 @@ class PostgresLink:
                     raise reply
             return connection.pooled
 
-        return self._pool.borrow(send, self._left_s(until))
+        # This thread may work for a signal handler, which has interrupted the call that has the only connection.
+        return self._pool.lend(send, self._left_s(until), waits=False)
 
     def close(self) -> None:
         self._pool.close()
