@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,8 +17,9 @@ from holdfast.engines.etcd.cluster import JoinedCluster
 from holdfast.engines.etcd.connection import EtcdConnection
 from holdfast.engines.etcd.members import ClusterMembers
 from holdfast.engines.etcd.replies import ResponseHeader
-from holdfast.engines.etcd.requests import keepalive
+from holdfast.engines.etcd.requests import KeyRange, keepalive
 from holdfast.engines.etcd.target import target_at
+from holdfast.engines.etcd.watches import KeyWatch
 from holdfast.hooks import Event
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.etcd import EtcdEnsemble, EtcdServer
@@ -85,6 +87,27 @@ def test_a_cluster_that_answers_first_is_not_joined_before_the_other_addresses_w
     assert cluster.id is None
     cluster.vote(2, 0xB, 3, 99)
     assert (cluster.id, cluster.life) == (0xB, 0)
+
+
+def test_a_client_follows_a_rebuilt_cluster_of_which_it_reaches_one_member_but_no_stray_one() -> None:
+    cluster = JoinedCluster(3, Continuity())
+    for member in range(3):
+        cluster.vote(member, 0xA, 3, 0)
+    for turn in (1, 9):
+        cluster.vote(0, 0xB, 1, turn)
+    assert cluster.id == 0xA
+    for turn in (10, 13):
+        cluster.vote(0, 0xC, 3, turn)
+    assert (cluster.id, cluster.life) == (0xC, 1)
+
+
+def test_a_restarted_watch_alone_admits_nobody() -> None:
+    """A restored cluster can report the deletion of a blocker, and not have the waiter's claim."""
+    watch = KeyWatch(1, KeyRange(b"blocker"), 11, Mock(), True, Mock())
+    for revision, is_complete in ((10, True), (7, False)):
+        watch.start_request()
+        watch.on_started(revision)
+        assert (watch.complete_from <= 10) == is_complete
 
 
 @live
@@ -249,6 +272,21 @@ def test_a_released_claim_that_a_restore_brings_back_goes_and_a_held_one_stays(
     assert look.holders("x") == [released.token]
     eventually(lambda: not look.claims("x"), 90)
     assert (kept.is_held, look.holders("kept")) == (True, [kept.token])
+
+
+@live
+@pytest.mark.slow
+def test_a_waiter_is_woken_again_after_a_restore(etcd_server: EtcdServer, connect: Connect, observer: Look) -> None:
+    """Its watch waits for a revision that the restored cluster does not have."""
+    holder, other = (connect(f"{etcd_server.url}?recovery_s=0", patience_s=30.0) for _ in range(2))
+    back_up(etcd_server)
+    for _ in range(50):
+        etcd_server.request("kv/put", {"key": "AQ=="})
+    lease = holder.lock("x", ttl_s=1200.0).acquire()
+    waiter = Waiter(observer(etcd_server.url), other, ttl_s=1200.0)  # no renewal comes to its help
+    restore(etcd_server)
+    waiter.entered().release()
+    eventually(lambda: renew_now(holder) and lease.state == "LOST")
 
 
 @live

@@ -26,7 +26,7 @@ class JoinedCluster:
         self.continuity = continuity
         self.on_forgotten: Callable[[], None] = lambda: None
         self._addresses = addresses
-        # Each member's cluster id, and the turn in which it first gave it. A member that is down keeps its vote.
+        # Each member's cluster id, and the turn in which it first gave it.
         self._votes: dict[int, tuple[int, int]] = {}
 
     def vote(self, member: int, id: int, size: int, turn: int) -> None:
@@ -34,12 +34,14 @@ class JoinedCluster:
 
         ``turn`` counts how often the client has gone on to the next address.
         """
-        if member not in self._votes or self._votes[member][0] != id:
-            self._votes[member] = id, turn
-        ids = [each for each, _ in list(self._votes.values())]
+        votes = self._votes
+        if votes.setdefault(member, (id, turn))[0] != id:
+            # This address has changed its cluster, so the others may have done so too, or be gone for good.
+            votes = self._votes = {member: (id, turn)}
+        ids = [each for each, _ in list(votes.values())]
         # A client may reach only a few addresses. They are enough if it has tried all others since, and if their
         # cluster is too large to be a stray member's.
-        is_unopposed = set(ids) == {id} and turn - self._votes[member][1] >= self._addresses
+        is_unopposed = set(ids) == {id} and turn - votes[member][1] >= self._addresses
         if id != self.id and (2 * ids.count(id) > self._addresses or (is_unopposed and 2 * size >= self._addresses)):
             if self.id is not None:
                 self._forgot("another etcd cluster has taken its place")
