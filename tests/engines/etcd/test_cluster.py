@@ -101,13 +101,17 @@ def test_a_client_follows_a_rebuilt_cluster_of_which_it_reaches_one_member_but_n
     assert (cluster.id, cluster.life) == (0xC, 1)
 
 
-def test_a_restarted_watch_alone_admits_nobody() -> None:
-    """A restored cluster can report the deletion of a blocker, and not have the waiter's claim."""
-    watch = KeyWatch(1, KeyRange(b"blocker"), 11, Mock(), True, Mock())
-    for revision, is_complete in ((10, True), (7, False)):
+@pytest.mark.parametrize(("revisions", "is_trusted"), [([10], True), ([7], False), ([10, 10], False), ([10, 7], False)])
+def test_a_watch_that_may_be_on_a_restored_cluster_has_the_claim_checked(
+    revisions: list[int], is_trusted: bool
+) -> None:
+    """Such a cluster can report the deletion of a blocker, and not have the waiter's claim."""
+    callback = Mock()
+    watch = KeyWatch(1, KeyRange(b"blocker"), 11, callback, True, Mock())
+    for revision in revisions:
         watch.start_request()
         watch.on_started(revision)
-        assert (watch.complete_from <= 10) == is_complete
+    assert (watch.complete_from <= 10, callback.called) == (is_trusted, not is_trusted)
 
 
 @live

@@ -35,8 +35,8 @@ two pings, the connection counts as dead.
 """
 
 MAX_REVISION = 1 << 62
-"""Stands in for a watch's starting revision if a proxy does not report that, or after a restart. The watch may then
-have missed changes at any revision.
+"""Stands in for a watch's starting revision if a proxy does not report that, or if the cluster may have been
+restored. The watch may then have missed changes at any revision.
 """
 
 
@@ -80,13 +80,14 @@ class KeyWatch:
         return self.deletes_only and self._starts == 1
 
     def on_started(self, revision: int) -> None:
-        # Events may have been missed if the watch was restarted, or began at a later revision than requested.
-        from_now, restarted = self._starts_from_now, self._starts > 1
-        missed = restarted or (from_now and not 0 < revision < self.revision)
+        # A watch that was restarted, or begins at an earlier revision than the keys were read at, may be on a restored
+        # cluster. The same revisions mean other changes there.
+        from_now = self._starts_from_now
+        is_doubtful = self._starts > 1 or (from_now and revision < self.revision - 1)
+        missed = is_doubtful or (from_now and revision >= self.revision)
         if missed:
-            # A watch can silently skip changes from before it started (etcd-io/etcd#18089). And a restarted one
-            # may be on a restored cluster, where the same revisions mean other changes.
-            self.complete_from = MAX_REVISION if restarted else revision or MAX_REVISION
+            # A watch can silently skip changes from before it started (etcd-io/etcd#18089).
+            self.complete_from = MAX_REVISION if is_doubtful else revision
         if from_now or not self.revision:
             self.revision = max(self.revision, revision + 1)
         if not self.started.done():
