@@ -97,7 +97,8 @@ class Postgres:
         self.identity = _identity(given, source) + f"#{schema}"
         self.listener = self if listen_url is None else Postgres(listen_url, schema=schema)
         self.listens_elsewhere = listen_url is not None
-        self.history = self.listener.history = History()
+        self.history: History = History()
+        self.listener.history = self.history
         self.avoided = ("", "")
         """The host and port that last left a call unanswered or was refused. The other hosts are tried first."""
         self.polls = False
