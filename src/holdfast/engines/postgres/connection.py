@@ -84,7 +84,7 @@ class PostgresConnection:
         self.must_release_turn = False
         """Whether to release `turn` when the connection goes back to the pool."""
         self.life = b""
-        """The server's life, as in `History`."""
+        """The server's life, as in `ServerHistory`."""
         self._unreplicated: list[bool] = []
         self.waiters: deque[Any] = deque()
         """The ``waiter`` given to `send` for each unanswered call, oldest first."""

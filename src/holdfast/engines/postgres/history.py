@@ -16,7 +16,7 @@ STATE = f"""SELECT version, {WITNESS}, pg_catalog.txid_snapshot_xmax(pg_catalog.
 FROM (
   SELECT max(version) AS version, max(pg_catalog.to_jsonb(m) ->> 'created')::timestamptz AS created FROM @schema@.meta m
 ) meta"""
-"""The schema's layout, and what `History.meet` reads. The table of an older release lacks the column ``created``."""
+"""The schema's layout, and what `ServerHistory.meet` reads. The table of an older release lacks the column ``created``."""
 
 LINEAGE = (
     "SELECT system_identifier, pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8)"
@@ -25,14 +25,14 @@ LINEAGE = (
 """The system identifier and the timeline. The control file's own timeline lags behind a promotion."""
 
 
-class _Server(NamedTuple):
+class _Primary(NamedTuple):
     place: tuple[str, str]
     database: tuple[bytes, bytes]
     timeline: bytes  # eight hexadecimal digits; each promotion and each recovery to a point in time raises it
     recovered: bytes  # when the statistics were reset, as each crash does; only known if commits are asynchronous
 
 
-class History:
+class ServerHistory:
     """Compares each server with those before it, and reports to ``continuity`` if claims may have been lost."""
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class History:
         self.life = b""
         """Names the schema, and the run of the server, that the newest connection found. No other's word counts."""
         self._is_replicated = False
-        self._server: _Server | None = None
+        self._server: _Primary | None = None
         self._transaction = 0  # the highest id of a transaction that granted or renewed something
 
     def meet(self, place: tuple[str, str], state: list[bytes], lineage: list[bytes]) -> bytes:
@@ -50,7 +50,7 @@ class History:
         """
         _, life, commits, _, next_transaction, schema, recovered, age_s = state
         last = self._server
-        new = _Server(place, (lineage[0], schema), lineage[1], recovered)
+        new = _Primary(place, (lineage[0], schema), lineage[1], recovered)
         if last is None:
             self.continuity.saw(None, max(0.0, float(age_s)))
         elif new.database != last.database:

@@ -19,7 +19,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from ..._transport.urls import is_port, parse_options, resolve_aliases
 from ...errors import Misuse, Unsupported, shown
-from .history import History
+from .history import ServerHistory
 
 SCHEMA = "holdfast"
 OPTIONS = ("schema", "listen_url", "ends_with_connection", "max_connections")
@@ -97,7 +97,7 @@ class Postgres:
         self.identity = _identity(given, source) + f"#{schema}"
         self.listener = self if listen_url is None else Postgres(listen_url, schema=schema)
         self.listens_elsewhere = listen_url is not None
-        self.history: History = History()
+        self.history: ServerHistory = ServerHistory()
         self.listener.history = self.history
         self.avoided = ("", "")
         """The host and port that last left a call unanswered or was refused. The other hosts are tried first."""
