@@ -16,7 +16,7 @@ STATE = f"""SELECT version, {WITNESS}, pg_catalog.txid_snapshot_xmax(pg_catalog.
 FROM (
   SELECT max(version) AS version, max(pg_catalog.to_jsonb(m) ->> 'created')::timestamptz AS created FROM @schema@.meta m
 ) meta"""
-"""The schema's layout, and what `ServerHistory.meet` reads. The table of an older release lacks the column ``created``."""
+"""The schema's layout, and what `ServerHistory.meet` reads. An older release's table lacks the column ``created``."""
 
 LINEAGE = (
     "SELECT system_identifier, pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8)"
