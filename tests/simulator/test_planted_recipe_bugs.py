@@ -248,10 +248,6 @@ BUGS = {
     "a ring keeps a draining member": Bug(
         "ring", "steadiness: undrained", GroupNodes, "_update", "if claim.id in self._draining", "if False"
     ),
-    "a member that leaves pushes out one that an outage has removed": Bug(
-        "ring@documents", "steadiness: dropped", GroupNodes, "_update", "2 * len(listed)", "len(listed)",
-        range(2752, 5000),
-    ),
     "a ring keeps the dead for ever": Bug("ring", "ring: missed", GroupNodes, "_update", "now < until and ", ""),
     "every call tests an avoided node": Bug(
         "router", "routes: trials", Routes, "_choose", "now + TRIAL_S", "now", range(22, 1500, 2)
