@@ -157,7 +157,7 @@ def test_a_leader_that_cannot_renew_stops_long_before_its_deadline_and_gives_its
     server: LiveRedis, proxy: TcpProxy, connect: Callable[..., Any], lost: threading.Event
 ) -> None:
     client = connect(proxy.url)
-    leadership = client.election("e", 600.0).campaign()
+    leadership = client.election("e", 600.0, "stop").campaign()
     leadership.on_lost(lost.set)
     proxy.silence()
     eventually(lambda: renew_now(client) and fails(proxy) and lost.is_set())
@@ -189,7 +189,7 @@ def test_on_a_session_a_leader_stops_as_its_connection_breaks(
     observer: Callable[[str], Observer],
     lost: threading.Event,
 ) -> None:
-    leadership = connect(f"{zookeeper_server.url}?{LONG}").election("e").campaign()
+    leadership = connect(f"{zookeeper_server.url}?{LONG}").election("e", on_unsure="stop").campaign()
     leadership.on_lost(lost.set)
     zookeeper_server.kill()
     assert lost.wait(30)  # its renewal would have been due in ten seconds
