@@ -51,9 +51,12 @@ class TokenFloor:
         if found is not None and f'"layout":{LAYOUT},' not in found.text:
             raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
         fields: dict[str, Any] = {} if found is None else json.loads(found.text)
-        floor, created = fields.get("floor", 0), fields.get("created", 0)  # an older release writes no `created`
+        floor: int = fields.get("floor", 0)
+        created: float = fields.get("created", 0)  # an older release writes no `created`
         # Nobody deletes the document, and each write to it raises the floor.
-        is_other = fields != before and (floor <= before.get("floor", 0) or created not in (0, before.get("created")))
+        is_other = fields != before and (
+            floor <= before.get("floor", 0) or created not in (0, before.get("created", 0))
+        )
         if not before:
             self._continuity.saw(None, max(0.0, self._wall() - created))
         elif is_other or floor < gone:
