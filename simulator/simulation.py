@@ -23,6 +23,7 @@ from .environment import Environment
 from .evictor import Onlooker
 from .host import Host
 from .nemesis import Nemesis
+from .network import SLOW
 from .plan import Plan
 from .protocols import KINDS
 from .scheduler import Endless
@@ -124,6 +125,10 @@ class Simulation:
         scheduler.run(max(plan.calm_at, plan.idle_until) + self.workload.patience_s(plan))
         ended = scheduler.now
         self.nemesis.calm()
+        # The final state is that of a system at rest. A slow message could end a lease just before it is judged.
+        for routes in (*environment.request_routes, *environment.reply_routes):
+            for route in routes:
+                route.slowest = min(route.slowest, SLOW)
         scheduler.stopped = False
         scheduler.run(ended + self.workload.rest_s(plan))
         self._record_final_state()
