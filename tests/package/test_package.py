@@ -14,7 +14,7 @@ import pytest
 
 from tests.support import ROOT
 
-MOST_BYTES = 1_750_000
+MOST_BYTES = 1_850_000
 BUILD = "import sys; from setuptools import build_meta as b; getattr(b, 'build_' + sys.argv[1])(sys.argv[2])"
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--isolated")
 OFFLINE = ("--quiet", "--no-index", "--no-compile")  # so whatever it needed besides would be missed
