@@ -20,8 +20,8 @@ import redis
 import redis.asyncio
 
 from holdfast import aio, sync
+from holdfast._runtime.blocks import entering
 from holdfast._util import descriptors
-from holdfast.core.blocks import entering
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile

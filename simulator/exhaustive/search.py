@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from unittest import mock
 
 from holdfast.core import claim_state
-from holdfast.core.claim_state import Event, Phase
+from holdfast.core.claim_state import ClaimEvent, Phase
 from holdfast.core.renewal import renewer
 from holdfast.model import ClaimStatus
 
@@ -79,7 +79,7 @@ class Result:
     client_states: int = 0
     ends: int = 0
     """In how many states all clients have finished."""
-    taken: set[tuple[Event, Phase]] = field(default_factory=set)
+    taken: set[tuple[ClaimEvent, Phase]] = field(default_factory=set)
     failure: str = ""
     """The check that has failed, and a shortest order of events that leads there."""
 
@@ -330,11 +330,11 @@ def _in_words(message: Message, body: Any) -> str:
 
 
 @contextlib.contextmanager
-def _observed(taken: set[tuple[Event, Phase]]) -> Iterator[None]:
+def _observed(taken: set[tuple[ClaimEvent, Phase]]) -> Iterator[None]:
     """Note the steps that claims take. Silence the warnings, and raise the errors that the renewer would only log."""
 
     class Steps(dict[Phase, Any]):
-        event: Event
+        event: ClaimEvent
 
         def __getitem__(self, phase: Phase) -> Any:
             if not ChosenRuntime.is_discarding:

@@ -9,7 +9,7 @@ import pytest
 
 import holdfast
 from holdfast.core import claim_state as machine
-from holdfast.core.claim_state import DETACHED, HOLDING, LIVE, LOST, NEW, RULES, TELL, ClaimState, Event, Phase
+from holdfast.core.claim_state import DETACHED, HOLDING, LIVE, LOST, NEW, RULES, TELL, ClaimEvent, ClaimState, Phase
 from holdfast.model import Claim, ClaimStatus, State
 from tests.support.scripted import LOCK, Box
 from tools import claim_table
@@ -30,7 +30,7 @@ def held(**options: object) -> ClaimState:
 
 def test_each_event_has_one_rule_for_a_phase() -> None:
     assert len({(event, phase) for event, phase, _, _ in STEPS}) == len(STEPS)
-    assert {event for event, _, _, _ in STEPS} == set(Event)
+    assert {event for event, _, _, _ in STEPS} == set(ClaimEvent)
     assert {after for _, _, after, _ in STEPS} == set(Phase)
 
 
@@ -41,7 +41,9 @@ def test_what_has_ended_stays_ended_and_a_holder_never_waits_again() -> None:
 
 
 def test_only_the_callers_own_step_makes_a_holder() -> None:
-    assert {event for event, phase, after, _ in STEPS if after in HOLDING and phase not in HOLDING} == {Event.TAKEN}
+    assert {event for event, phase, after, _ in STEPS if after in HOLDING and phase not in HOLDING} == {
+        ClaimEvent.TAKEN
+    }
 
 
 def test_nothing_follows_a_detach() -> None:
@@ -50,7 +52,7 @@ def test_nothing_follows_a_detach() -> None:
 
 def test_each_way_to_a_loss_tells_the_holder_and_no_other_step_does() -> None:
     for event, phase, after, effects in STEPS:
-        assert (TELL in effects) == (after is LOST and phase is not LOST and event is not Event.FORKED)
+        assert (TELL in effects) == (after is LOST and phase is not LOST and event is not ClaimEvent.FORKED)
 
 
 def test_a_lease_that_has_been_seen_to_run_out_is_not_brought_back_by_a_late_reply() -> None:

@@ -15,7 +15,7 @@ import pytest
 
 import holdfast
 from holdfast import AcquireTimeout, LeaseLost, Misuse, testing
-from holdfast.core import call_stack
+from holdfast._runtime import call_stack
 from tests.core.test_held_leases import apart, in_a_thread
 from tests.support.apis import Api, go, held
 

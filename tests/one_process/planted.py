@@ -8,8 +8,8 @@ from typing import Any
 
 import holdfast
 from holdfast import aio
+from holdfast._runtime.blocks import Block
 from holdfast._transport import connection_pool
-from holdfast.core.blocks import Block
 from simulator.one_process.scheduler import LIBRARY
 
 

@@ -158,7 +158,7 @@ REMAINING = {
     "engines/sqlite/forking.py": "_is_owned",
     "engines/zookeeper/connection.py": "_is_owned",
     # The documented way to the stacks of other threads.
-    "core/call_stack.py": "_current_frames",
+    "_runtime/call_stack.py": "_current_frames",
 }
 """What remains besides `USES`, whose libraries have no public way to do what is needed."""
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 import pytest
 
 from holdfast.core import claim_state
-from holdfast.core.claim_state import RULES, ClaimState, Effect, Event, Phase
+from holdfast.core.claim_state import RULES, ClaimEvent, ClaimState, Effect, Phase
 from holdfast.core.locks import detaching
 from holdfast.core.renewal.registry import ClaimRegistry
 from simulator.exhaustive import search
@@ -16,15 +16,21 @@ from simulator.exhaustive.bounds import DEEP, PLAIN, QUICK, UNRENEWED
 from simulator.exhaustive.parts import LEFT, ONE_HOLDER, STAYS_ENDED, TOLD_ONCE
 from simulator.exhaustive.search import Bound, Result, Search
 
-Row = tuple[Event, Phase]
+Row = tuple[ClaimEvent, Phase]
 """A row of `RULES`, by its event and its first phase."""
 
 NEVER_TAKEN: dict[Row, str] = {
-    (Event.SENT, Phase.ASKING): "a live claim enters again only in a set of locks, or after more faults than these",
-    (Event.UNUSED, Phase.HELD): "only a sticky lock keeps a lease, and no client here has one",
-    (Event.TAKEN, Phase.NEW): "another thread must end the claim between two lines of its caller that have no await",
+    (
+        ClaimEvent.SENT,
+        Phase.ASKING,
+    ): "a live claim enters again in a set of locks, or after more faults than these",
+    (ClaimEvent.UNUSED, Phase.HELD): "only a sticky lock keeps a lease, and no client here has one",
+    (
+        ClaimEvent.TAKEN,
+        Phase.NEW,
+    ): "a thread must end the claim between two lines of its caller that have no await",
 }
-ONLY_DEEP: dict[Row, str] = {(Event.NO_REPLY, Phase.ASKING): "two renewals in a row must fail"}
+ONLY_DEEP: dict[Row, str] = {(ClaimEvent.NO_REPLY, Phase.ASKING): "two renewals in a row must fail"}
 
 
 @functools.cache
@@ -103,11 +109,11 @@ def fork_keeps_the_lease(patch: pytest.MonkeyPatch) -> None:
 
 
 def late_renewal_undoes_a_release(patch: pytest.MonkeyPatch) -> None:
-    patch.setitem(claim_state._STEPS[Event.RENEWED], Phase.RELEASING, (Phase.HELD, ()))
+    patch.setitem(claim_state._STEPS[ClaimEvent.RENEWED], Phase.RELEASING, (Phase.HELD, ()))
 
 
 def expiry_tells_nobody(patch: pytest.MonkeyPatch) -> None:
-    patch.setitem(claim_state._STEPS[Event.EXPIRED], Phase.HELD, (Phase.LOST, (Effect.FILE,)))
+    patch.setitem(claim_state._STEPS[ClaimEvent.EXPIRED], Phase.HELD, (Phase.LOST, (Effect.FILE,)))
 
 
 def loss_is_told_twice(patch: pytest.MonkeyPatch) -> None:
@@ -125,7 +131,7 @@ def leave_has_no_tombstone(patch: pytest.MonkeyPatch) -> None:
 
 
 def interrupted_enter_is_not_given_up(patch: pytest.MonkeyPatch) -> None:
-    patch.delitem(claim_state._STEPS[Event.DROPPED], Phase.ASKING)
+    patch.delitem(claim_state._STEPS[ClaimEvent.DROPPED], Phase.ASKING)
 
 
 PLANTED = [

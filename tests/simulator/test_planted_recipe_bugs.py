@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from holdfast import aio
+from holdfast._runtime.blocks import Block
+from holdfast._runtime.call_stack import Origin
 from holdfast.core import (
     barrier,
     cell,
@@ -20,8 +22,6 @@ from holdfast.core import (
     once,
     worker_ids,
 )
-from holdfast.core.blocks import Block
-from holdfast.core.call_stack import Origin
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.groups.nodes import GroupNodes
 from holdfast.core.groups.roster import Roster

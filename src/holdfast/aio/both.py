@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from .._migration import foreign_locks
-from ..core.blocks import Block
+from .._runtime.blocks import Block
 from ..core.held_leases import Acquisition
 from ..core.locks import both
 from ..core.locks import lease as leases

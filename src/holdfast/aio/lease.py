@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..core.blocks import Block
+from .._runtime.blocks import Block
 from ..core.locks import detaching, extending
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase

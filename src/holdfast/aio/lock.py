@@ -9,8 +9,8 @@ import warnings
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, cast
 
+from .._runtime.blocks import Block
 from .._runtime.strands import Strand
-from ..core.blocks import Block
 from ..core.held_leases import Acquisition
 from ..core.locks import claimants
 from ..core.locks import lease as leases

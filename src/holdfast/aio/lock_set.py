@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from ..core.blocks import Block
+from .._runtime.blocks import Block
 from ..core.held_leases import Acquisition
 from ..core.locks import extending, several
 from ..core.session import Session

@@ -10,8 +10,8 @@ from contextlib import AbstractAsyncContextManager
 from types import MethodType
 from typing import Any, NoReturn, Protocol, TypeVar, cast
 
+from .._runtime.blocks import BlockExit
 from .._runtime.interface import Runtime
-from ..core.blocks import BlockExit
 from ..core.claim_state import lost_message
 from ..core.locks.lease import LeaseBase
 from ..core.session import Session

@@ -43,7 +43,7 @@ class Phase(StrEnum):
     DETACHED = auto()
 
 
-class Event(StrEnum):
+class ClaimEvent(StrEnum):
     """What can happen to a claim."""
 
     SENT = "an enter is sent"
@@ -96,41 +96,41 @@ RENEWABLE = LIVE[1:]
 """While a claim is ASKING, a renewal could overtake its enter, and be answered "gone"."""
 OVER = (RELEASED, LOST, GIVEN_UP)
 
-RULES: tuple[tuple[Event, tuple[Phase, ...], Phase | None, Effects], ...] = (
-    (Event.SENT, (NEW,), ASKING, (FILE,)),
-    (Event.SENT, LIVE, None, (FILE,)),
-    (Event.PLACED, (NEW,), QUEUED, (FILE, SCHEDULE)),
-    (Event.PLACED, WAITING, QUEUED, (SCHEDULE,)),
-    (Event.PLACED, HOLDING, HELD, (SCHEDULE,)),
-    (Event.PLACED, OVER, None, (FILE, SCHEDULE)),
-    (Event.REFUSED, WAITING, NEW, (FILE,)),
-    (Event.RENEWED, WAITING, QUEUED, (SCHEDULE,)),
-    (Event.RENEWED, HOLDING, HELD, (SCHEDULE, PROLONG)),
-    (Event.RENEWED, (LOST,), None, (FILE, SCHEDULE)),
-    (Event.GRANTED, WAITING, QUEUED, (SCHEDULE, OFFER)),
-    (Event.NO_REPLY, (QUEUED,), QUEUED_UNSURE, (SCHEDULE, WARN)),
-    (Event.NO_REPLY, (HELD,), UNSURE, (SCHEDULE, WARN)),
-    (Event.NO_REPLY, (ASKING, QUEUED_UNSURE, UNSURE), None, (SCHEDULE,)),
-    (Event.WANTED, LIVE, None, (WANT,)),
-    (Event.MOVED, LIVE, None, (SCHEDULE,)),
-    (Event.DUE, RENEWABLE, None, (RENEW,)),
-    (Event.DUE, OVER, None, (LEAVE,)),
-    (Event.UNUSED, HOLDING, None, (YIELD,)),
-    (Event.TAKEN, (QUEUED, HELD), HELD, (HOLD,)),
-    (Event.TAKEN, (QUEUED_UNSURE, UNSURE), UNSURE, (HOLD,)),
-    (Event.TAKEN, (NEW, ASKING, GIVEN_UP), LOST, (FILE, SCHEDULE, HOLD, END, TELL)),
-    (Event.EXPIRED, WAITING, NEW, (FILE, WAKE)),
-    (Event.EXPIRED, HOLDING, LOST, (FILE, SCHEDULE, END, TELL)),
-    (Event.REVOKED, HOLDING, LOST, (FILE, SCHEDULE, END, TELL)),
-    (Event.RELEASE, LIVE, RELEASING, (FILE,)),
-    (Event.LEFT, (RELEASING,), RELEASED, (FILE, END)),
-    (Event.LEFT, OVER, None, (FILE,)),
-    (Event.MISSED, (RELEASING,), LOST, (FILE, END, TELL)),
-    (Event.DROPPED, (NEW, *WAITING), GIVEN_UP, (FILE, SCHEDULE, END)),
-    (Event.DROPPED, (*HOLDING, RELEASING), RELEASED, (FILE, SCHEDULE, END)),
-    (Event.DROPPED, OVER, None, (FILE, SCHEDULE, END)),  # which makes up for the effects of an interrupted event
-    (Event.DETACHED, (NEW, *LIVE), DETACHED, (FILE, END)),
-    (Event.FORKED, LIVE, LOST, ()),
+RULES: tuple[tuple[ClaimEvent, tuple[Phase, ...], Phase | None, Effects], ...] = (
+    (ClaimEvent.SENT, (NEW,), ASKING, (FILE,)),
+    (ClaimEvent.SENT, LIVE, None, (FILE,)),
+    (ClaimEvent.PLACED, (NEW,), QUEUED, (FILE, SCHEDULE)),
+    (ClaimEvent.PLACED, WAITING, QUEUED, (SCHEDULE,)),
+    (ClaimEvent.PLACED, HOLDING, HELD, (SCHEDULE,)),
+    (ClaimEvent.PLACED, OVER, None, (FILE, SCHEDULE)),
+    (ClaimEvent.REFUSED, WAITING, NEW, (FILE,)),
+    (ClaimEvent.RENEWED, WAITING, QUEUED, (SCHEDULE,)),
+    (ClaimEvent.RENEWED, HOLDING, HELD, (SCHEDULE, PROLONG)),
+    (ClaimEvent.RENEWED, (LOST,), None, (FILE, SCHEDULE)),
+    (ClaimEvent.GRANTED, WAITING, QUEUED, (SCHEDULE, OFFER)),
+    (ClaimEvent.NO_REPLY, (QUEUED,), QUEUED_UNSURE, (SCHEDULE, WARN)),
+    (ClaimEvent.NO_REPLY, (HELD,), UNSURE, (SCHEDULE, WARN)),
+    (ClaimEvent.NO_REPLY, (ASKING, QUEUED_UNSURE, UNSURE), None, (SCHEDULE,)),
+    (ClaimEvent.WANTED, LIVE, None, (WANT,)),
+    (ClaimEvent.MOVED, LIVE, None, (SCHEDULE,)),
+    (ClaimEvent.DUE, RENEWABLE, None, (RENEW,)),
+    (ClaimEvent.DUE, OVER, None, (LEAVE,)),
+    (ClaimEvent.UNUSED, HOLDING, None, (YIELD,)),
+    (ClaimEvent.TAKEN, (QUEUED, HELD), HELD, (HOLD,)),
+    (ClaimEvent.TAKEN, (QUEUED_UNSURE, UNSURE), UNSURE, (HOLD,)),
+    (ClaimEvent.TAKEN, (NEW, ASKING, GIVEN_UP), LOST, (FILE, SCHEDULE, HOLD, END, TELL)),
+    (ClaimEvent.EXPIRED, WAITING, NEW, (FILE, WAKE)),
+    (ClaimEvent.EXPIRED, HOLDING, LOST, (FILE, SCHEDULE, END, TELL)),
+    (ClaimEvent.REVOKED, HOLDING, LOST, (FILE, SCHEDULE, END, TELL)),
+    (ClaimEvent.RELEASE, LIVE, RELEASING, (FILE,)),
+    (ClaimEvent.LEFT, (RELEASING,), RELEASED, (FILE, END)),
+    (ClaimEvent.LEFT, OVER, None, (FILE,)),
+    (ClaimEvent.MISSED, (RELEASING,), LOST, (FILE, END, TELL)),
+    (ClaimEvent.DROPPED, (NEW, *WAITING), GIVEN_UP, (FILE, SCHEDULE, END)),
+    (ClaimEvent.DROPPED, (*HOLDING, RELEASING), RELEASED, (FILE, SCHEDULE, END)),
+    (ClaimEvent.DROPPED, OVER, None, (FILE, SCHEDULE, END)),  # which makes up for the effects of an interrupted event
+    (ClaimEvent.DETACHED, (NEW, *LIVE), DETACHED, (FILE, END)),
+    (ClaimEvent.FORKED, LIVE, LOST, ()),
 )
 """Each event, the phases in which it counts, the next phase unless that stays, and the effects. Others are ignored."""
 
@@ -138,7 +138,7 @@ _STEPS = {
     event: {
         phase: (after or phase, effects) for its, phases, after, effects in RULES if its is event for phase in phases
     }
-    for event in Event
+    for event in ClaimEvent
 }
 
 _ENDS = {RELEASING: "released", RELEASED: "released", LOST: "lost", GIVEN_UP: "given up", DETACHED: "detached"}
@@ -292,7 +292,7 @@ class ClaimState(Listeners):
 
     # -- The step
 
-    def _step(self, event: Event) -> Effects:
+    def _step(self, event: ClaimEvent) -> Effects:
         steps, effects = _STEPS[event], _NOTHING
         # The mutex keeps other threads out. A signal handler runs only at a call or a loop, and these lines have none.
         # So no handler comes between them, and none can keep the mutex from the renewer.
@@ -301,7 +301,7 @@ class ClaimState(Listeners):
                 self.phase, effects = steps[self.phase]
         return effects
 
-    def _end(self, event: Event, why: str, now: float, leave_at: float = NEVER_S) -> Effects:
+    def _end(self, event: ClaimEvent, why: str, now: float, leave_at: float = NEVER_S) -> Effects:
         """Take a step that may end the claim, which then has to be left at ``leave_at``."""
         steps, effects = _STEPS[event], _NOTHING
         until = self.leave_until if self.leave_until < NEVER_S else self._kept_until(now)
@@ -330,7 +330,7 @@ class ClaimState(Listeners):
                 # The earlier claim has expired. Another client may still be deleting it, and must not hit this one.
                 self.claim = self.claim._replace(id=new_id())
             self.first_sent = now
-        return self._step(Event.SENT)
+        return self._step(ClaimEvent.SENT)
 
     def unanswered(self) -> None:
         """A request got no reply, or was interrupted."""
@@ -340,7 +340,7 @@ class ClaimState(Listeners):
         """The caller's own request was not delivered, or found no place."""
         if is_gone or not self.unknown:  # or else an earlier copy of the enter may still make the claim
             self.first_sent = None
-        return self._step(Event.REFUSED)
+        return self._step(ClaimEvent.REFUSED)
 
     def replied(
         self, sent: float, status: ClaimStatus, now: float, renew_share: float, missed_at: float, *, is_own: bool
@@ -354,9 +354,9 @@ class ClaimState(Listeners):
             # The reply to a request from before the admission may describe that time, and extends nothing.
             return self._refuted(now) if is_own or sent > self.admitted_at else ()
         if self.phase in _ENDS:
-            return self._revived(Event.PLACED if is_own else Event.RENEWED, sent, now)
+            return self._revived(ClaimEvent.PLACED if is_own else ClaimEvent.RENEWED, sent, now)
         if self._ran_out:
-            return self._revived(Event.REVOKED, sent, now, "no renewal succeeded in time")
+            return self._revived(ClaimEvent.REVOKED, sent, now, "no renewal succeeded in time")
         if self.phase is NEW and not is_own:
             return ()
         if self.first_sent is None:
@@ -371,9 +371,10 @@ class ClaimState(Listeners):
         self.check_at = sent + max(status.check_in_s, 0.004) + 0.001 if waits else NEVER_S
         if waits and sent < max(missed_at, self._checked_at):  # the reply may be outdated
             self.check_at = now
-        return self._step(Event.PLACED if is_own else Event.RENEWED if is_held or waits else Event.GRANTED)
+        renewal = ClaimEvent.RENEWED if is_held or waits else ClaimEvent.GRANTED
+        return self._step(ClaimEvent.PLACED if is_own else renewal)
 
-    def _revived(self, event: Event, sent: float, now: float, why: str = "") -> Effects:
+    def _revived(self, event: ClaimEvent, sent: float, now: float, why: str = "") -> Effects:
         """A request has crossed the claim's end, which would now block others until it expires."""
         if effects := self._end(event, why, now, leave_at=self._stopped_at(now)):
             self.first_sent, self.leave_until = sent, max(self.leave_until, sent + self.claim.ttl_s)
@@ -381,7 +382,7 @@ class ClaimState(Listeners):
 
     def _refuted(self, now: float) -> Effects:
         why = f"{self._engine} did not confirm the lease: it was evicted, or forgotten in a failover"
-        return self._revived(Event.REVOKED, now, now, why)  # the engine may have just renewed it, as a waiter's
+        return self._revived(ClaimEvent.REVOKED, now, now, why)  # the engine may have just renewed it, as a waiter's
 
     def gone(self, now: float, sent: float = NEVER_S) -> Effects:
         """A signal, or the reply to a request that was ``sent`` then, says that the engine does not have the claim."""
@@ -404,11 +405,11 @@ class ClaimState(Listeners):
                 return ()  # it was renewed only for as long as it waited
             self.check_at = NEVER_S
         self.due, self.trouble = again_at, str(error)
-        effects = self._step(Event.NO_REPLY)
+        effects = self._step(ClaimEvent.NO_REPLY)
         if not self.ends_when_unsure:
             return effects
         why = f"a renewal failed ({error}), and on_unsure='stop' ends the leadership after any failed renewal"
-        return effects + self._end(Event.REVOKED, why, now, leave_at=now)
+        return effects + self._end(ClaimEvent.REVOKED, why, now, leave_at=now)
 
     def call_over(self, kind: Effect, again_at: float | None = None) -> None:
         """The renewer's call to renew or to leave is over. If it has failed, it is repeated ``again_at``."""
@@ -424,15 +425,15 @@ class ClaimState(Listeners):
         self.first_sent = None
         if not was_there and self.phase is RELEASING:
             self.why = f"{self._engine} no longer had a record of the lease when it was released"
-            return self._step(Event.MISSED)
-        return self._step(Event.LEFT)
+            return self._step(ClaimEvent.MISSED)
+        return self._step(ClaimEvent.LEFT)
 
     # -- Signals and time
 
     def is_wanted(self) -> Effects:
         """Other clients wait for this lease."""
         self.wanted = True
-        return self._step(Event.WANTED)
+        return self._step(ClaimEvent.WANTED)
 
     def check(self, now: float) -> Effects:
         """A signal says that a waiter's turn may have come, or such a signal may have been lost."""
@@ -440,12 +441,12 @@ class ClaimState(Listeners):
         if self.admitted:
             return ()
         self.check_at = now
-        return self._step(Event.MOVED)
+        return self._step(ClaimEvent.MOVED)
 
     def hurry(self, due: float) -> Effects:
         """The next renewal should come no later than ``due``."""
         self.due = min(self.due, due)
-        return self._step(Event.MOVED)
+        return self._step(ClaimEvent.MOVED)
 
     def time_passed(self, now: float) -> Effects:
         """The renewer has come to the claim, at about its ``wake_at``."""
@@ -458,17 +459,17 @@ class ClaimState(Listeners):
             return self._refuted(now) if is_refuted else self.expire(now, "no renewal succeeded in time")
         if now >= self.hold_until:
             limit = "extend()" if self.is_extended else f"its option max_hold_s={self.max_hold_s}"
-            return self._end(Event.REVOKED, f"the lock was held for longer than {limit} allows", now, leave_at=now)
+            return self._end(ClaimEvent.REVOKED, f"the lock was held for longer than {limit} allows", now, leave_at=now)
         if now >= self.release_at:
             self.release_at = NEVER_S
-            return self._step(Event.UNUSED)
+            return self._step(ClaimEvent.UNUSED)
         if not self.is_due(now):
             return ()
         return self._begin(RENEW)
 
     def _leave_in_time(self, now: float) -> Effects:
         if self.phase is RELEASING:  # the holder's own leave is overdue, or was interrupted
-            return self._end(Event.DROPPED, "", now, leave_at=now) if now >= self.wake_at else ()
+            return self._end(ClaimEvent.DROPPED, "", now, leave_at=now) if now >= self.wake_at else ()
         if now >= self.leave_until or not self.owes_leave:
             self.leave_at = NEVER_S
             return (FILE,)
@@ -477,7 +478,7 @@ class ClaimState(Listeners):
         return self._begin(LEAVE)
 
     def _begin(self, call: Effect) -> Effects:
-        if self._step(Event.DUE) != (call,):  # another thread has just ended the claim
+        if self._step(ClaimEvent.DUE) != (call,):  # another thread has just ended the claim
             return ()
         self.under_way = call
         return (call,)
@@ -485,10 +486,10 @@ class ClaimState(Listeners):
     def expire(self, now: float, why: str) -> Effects:
         """The claim can no longer be kept."""
         if self.phase in WAITING:
-            return self._step(Event.EXPIRED)
+            return self._step(ClaimEvent.EXPIRED)
         # An attached lease whose ticket has ended may be another process's by now.
         must_leave = not self._expires and self.ticket is None
-        return self._end(Event.EXPIRED, why, now, leave_at=self._stopped_at(now) if must_leave else NEVER_S)
+        return self._end(ClaimEvent.EXPIRED, why, now, leave_at=self._stopped_at(now) if must_leave else NEVER_S)
 
     # -- The application
 
@@ -499,35 +500,35 @@ class ClaimState(Listeners):
             self.due = NEVER_S
         if self.max_hold_s is not None:
             self.hold_until = min(hold_until, now + self.max_hold_s)
-        if TELL in (effects := self._step(Event.TAKEN)):
+        if TELL in (effects := self._step(ClaimEvent.TAKEN)):
             self.why = self.why or "the lease ended before this client learned that the lock had been granted"
-            self._end(Event.DROPPED, "", now, leave_at=now)
+            self._end(ClaimEvent.DROPPED, "", now, leave_at=now)
         return effects
 
     def release(self, now: float, patience_s: float) -> Effects:
         """The holder is about to send a leave. After ``patience_s``, the renewer does it."""
         if self.phase in HOLDING and self.is_over(now):
             return self.expire(now, "it expired" if now >= self.deadline else "it was not confirmed")
-        return self._end(Event.RELEASE, "", now, leave_at=now + patience_s)
+        return self._end(ClaimEvent.RELEASE, "", now, leave_at=now + patience_s)
 
     def drop(self, now: float, leave_at: float, why: str = "") -> Effects:
         """Nobody uses the claim any more. The renewer leaves the queue at ``leave_at``, unless that is done before."""
         if self.phase in HOLDING and self.is_over(now) and self.ticket is None:  # the renewer has not come to it yet
-            return self._end(Event.REVOKED, "it expired", now, leave_at)
-        return self._end(Event.DROPPED, why, now, leave_at)
+            return self._end(ClaimEvent.REVOKED, "it expired", now, leave_at)
+        return self._end(ClaimEvent.DROPPED, why, now, leave_at)
 
     def revoke(self, now: float, leave_at: float, why: str) -> Effects:
         """The lease is taken from a holder that may still be working."""
-        return self._end(Event.REVOKED, why, now, leave_at)
+        return self._end(ClaimEvent.REVOKED, why, now, leave_at)
 
     def detach(self, now: float) -> Effects:
         """The claim is to stay in the engine without this client, which must never send its leave."""
-        return self._end(Event.DETACHED, "", now)
+        return self._end(ClaimEvent.DETACHED, "", now)
 
     def forked(self, why: str) -> None:
         """This process is a child of the claim's. No other thread exists here, and one may have had the mutex."""
         self._mutex = _ALONE
-        self._end(Event.FORKED, why, 0.0)
+        self._end(ClaimEvent.FORKED, why, 0.0)
         self.first_sent, self.deadline, self.helper_deadline = None, -NEVER_S, None
 
     def released_copy(self) -> ClaimState:
@@ -542,7 +543,7 @@ class ClaimState(Listeners):
         """The lease is to be renewed until then. Only the replies to those renewals move its deadline."""
         end = self.hold_until if self.is_renewed else min(self.hold_until, self.deadline)
         self.hold_until, self.is_extended, self.due = max(end, until), True, min(self.due, now)
-        return self._step(Event.MOVED)
+        return self._step(ClaimEvent.MOVED)
 
     def limit(self, now: float, renews: bool, max_hold_s: float | None, spared_until: float) -> Effects:
         """These options count from now. A renewal that is due by ``spared_until`` is sent in any case."""
@@ -550,7 +551,7 @@ class ClaimState(Listeners):
         self.hold_until = NEVER_S if max_hold_s is None else now + max_hold_s
         if not renews and self.due > spared_until:
             self.due = NEVER_S
-        return self._step(Event.MOVED)
+        return self._step(ClaimEvent.MOVED)
 
     def use(self, now: float) -> Effects:
         """A use of a kept lease begins."""
@@ -564,7 +565,7 @@ class ClaimState(Listeners):
     def keep_until(self, release_at: float) -> Effects:
         """A kept lease is to go at that time, unless it is in use."""
         self.release_at = release_at
-        return self._step(Event.MOVED)
+        return self._step(ClaimEvent.MOVED)
 
     def resume(self, token: int, openings: int, unknown: bool) -> None:
         """The claim goes on from what the process that detached it knew."""

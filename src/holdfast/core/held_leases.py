@@ -15,14 +15,15 @@ from dataclasses import dataclass
 from typing import Any
 
 from .. import model
+from .._runtime import call_stack
+from .._runtime.blocks import Block
+from .._runtime.call_stack import Origin
 from .._runtime.strands import Strand
 from .._util import forks
 from .._util.messages import get_logger
 from ..errors import LeaseLost, Misuse
 from ..model import NEVER_S, Signal
-from . import call_stack, work
-from .blocks import Block
-from .call_stack import Origin
+from . import work
 from .claim_state import lost_message
 
 log = get_logger("holdfast.session")

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from .._migration import foreign_locks
+from .._runtime.blocks import Block
 from .._runtime.threads import drive
-from ..core.blocks import Block
 from ..core.held_leases import Acquisition
 from ..core.locks import both
 from ..core.locks import lease as leases

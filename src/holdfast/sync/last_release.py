@@ -13,12 +13,12 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from .._runtime import call_stack
 from .._runtime.strands import Strand
 from .._runtime.threads import drive
 from .._util import exits
 from .._util.clock import monotonic
 from ..contract import Engine, Request
-from ..core import call_stack
 from ..core.claim_state import ClaimState, Effects
 from ..core.locks.lease import LeaseBase
 from ..core.renewal.releases import AT_ONCE

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
+from .._runtime.blocks import Block
 from .._runtime.threads import drive
-from ..core.blocks import Block
 from ..core.locks import detaching, extending
 from ..core.locks import lease as leases
 from ..core.locks.sticky import StickyBase

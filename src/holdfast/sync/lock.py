@@ -10,9 +10,9 @@ import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar, cast
 
+from .._runtime.blocks import Block
 from .._runtime.strands import Strand
 from .._runtime.threads import drive
-from ..core.blocks import Block
 from ..core.held_leases import Acquisition
 from ..core.locks import claimants
 from ..core.locks import lease as leases

@@ -6,7 +6,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Any, Generic, Self, TypeVar
 
-from ..core import blocks
+from .._runtime import blocks
 from ..errors import LeaseLost
 from .threads import block_exit
 

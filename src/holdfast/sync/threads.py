@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, cast
 
-from ..core.blocks import BlockExit
+from .._runtime.blocks import BlockExit
 from ..core.locks.lease import LeaseBase
 from ..core.session import Session
 from ..errors import Misuse

@@ -13,7 +13,7 @@ import pytest
 
 from holdfast.lab.clusters import aims
 from holdfast.lab.clusters.catalog import CLUSTERS, ClusterKind, scenarios
-from holdfast.lab.clusters.deployment import Deployment, Ground
+from holdfast.lab.clusters.deployment import Ground, StormCluster
 from holdfast.lab.clusters.on_redis import IndependentRedis
 from holdfast.lab.clusters.scenario import RESULT, read_result, run_scenario
 from holdfast.lab.servers import eventually
@@ -44,7 +44,7 @@ class Strangers(IndependentRedis):
 
 
 class Planted(ClusterKind):
-    def build(self, ground: Ground) -> Deployment[Any]:
+    def build(self, ground: Ground) -> StormCluster[Any]:
         return Strangers(ground)
 
 

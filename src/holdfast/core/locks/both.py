@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
+from ..._runtime.blocks import Block
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse
-from ..blocks import Block
 from ..claim_state import ClaimState
 from ..session import CLEANUP_S, Session
 from .lease import LeaseBase

@@ -14,9 +14,9 @@ import weakref
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
+from ..._runtime.blocks import Block
 from ..._runtime.strands import Strand
 from ..._util.messages import get_logger
-from ...core.blocks import Block
 from ...core.held_leases import Acquisition
 from ...core.locks import options as lock_options
 from ...core.locks.options import CommonLockOptions, LockOptions

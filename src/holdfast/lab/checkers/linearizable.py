@@ -32,7 +32,7 @@ from .models import (
     RegisterModel,
     freeze,
 )
-from .order_search import MOST_STEPS, GaveUp, Stuck, search
+from .order_search import MOST_STEPS, DeadEnd, GaveUp, search
 from .verdict import Verdict
 
 MODELS: tuple[Callable[[], Model], ...] = (CellModel, RegisterModel, FencedRegisterModel)
@@ -89,7 +89,7 @@ def by_key(events: Iterable[Event]) -> dict[Name, list[HistoryOperation]]:
     }
 
 
-def _contradiction(model: Model, key: Name, stuck: Stuck) -> str:
+def _contradiction(model: Model, key: Name, stuck: DeadEnd) -> str:
     """Return the error message for a linearizability violation on ``key``. It names the operation whose result was
     impossible, and lists the key's possible states before that operation.
     """
@@ -113,7 +113,7 @@ def _answer(operation: HistoryOperation) -> str:
     return "answered with " + ", ".join(results) if results else "done"
 
 
-def _proof(stuck: Stuck) -> list[Event]:
+def _proof(stuck: DeadEnd) -> list[Event]:
     """Return the evidence for a linearizability violation: the recorded call and reply events of the
     operations involved, sorted by time.
     """

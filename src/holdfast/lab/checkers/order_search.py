@@ -49,7 +49,7 @@ class GaveUp(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Stuck:
+class DeadEnd:
     """A violation: an operation whose result no order explains."""
 
     operation: HistoryOperation
@@ -61,7 +61,7 @@ class Stuck:
     """The last few writes that had completed by then."""
 
 
-def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int = MOST_STEPS) -> Stuck | None:
+def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int = MOST_STEPS) -> DeadEnd | None:
     """Search for an order of ``operations`` in which ``model`` gives all their results.
 
     Return None if there is one, or else the first violation. Raises `GaveUp` after ``most_steps`` steps.
@@ -131,7 +131,7 @@ class _Search:
         self.active[bit], self.likes[bit] = operation, like
         self.alike.setdefault(like, []).append(bit)
 
-    def answer(self, operation: HistoryOperation) -> Stuck | None:
+    def answer(self, operation: HistoryOperation) -> DeadEnd | None:
         """Handle the reply to ``operation``. Return the violation if no configuration survives."""
         bit = self.bits[operation]
         kept = self._with(bit, operation)
@@ -242,10 +242,10 @@ class _Search:
     def _better(self, one: int, other: int, silent: int) -> bool:
         return not (one & self.maybe & ~other) and not (other & silent & ~one)
 
-    def _violation(self, operation: HistoryOperation) -> Stuck:
+    def _violation(self, operation: HistoryOperation) -> DeadEnd:
         states = list(dict.fromkeys(state for state, _ in self.configurations))
         open_ = [one for one in (*self.active.values(), *self.silent.values()) if one.call is not operation.call]
-        return Stuck(operation, states, open_, self.answered[-SHOWN_BEFORE:])
+        return DeadEnd(operation, states, open_, self.answered[-SHOWN_BEFORE:])
 
 
 def _effect(unknown: HistoryOperation) -> Hashable:

@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 from ...errors import Misuse
-from .deployment import Deployment, Ground
+from .deployment import Ground, StormCluster
 from .events import EVENTS
 
 
@@ -21,9 +21,9 @@ class ClusterKind(NamedTuple):
     """The module and the class. They are imported late, since the client may not be installed."""
     events: tuple[str, ...]
 
-    def build(self, ground: Ground) -> Deployment[Any]:
+    def build(self, ground: Ground) -> StormCluster[Any]:
         module, name = self.where.split(":")
-        made: Deployment[Any] = getattr(import_module(f"{__package__}.{module}"), name)(ground)
+        made: StormCluster[Any] = getattr(import_module(f"{__package__}.{module}"), name)(ground)
         return made
 
 

@@ -46,7 +46,7 @@ class Ground(NamedTuple):
     """Raises an exception if the storm was interrupted."""
 
 
-class Deployment(Generic[S]):
+class StormCluster(Generic[S]):
     """The running servers of one scenario. ``members`` are those that keep data."""
 
     stop_signal = signal.SIGTERM

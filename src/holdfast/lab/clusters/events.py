@@ -6,13 +6,13 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ..servers import ServerProcess
-from .deployment import Deployment
+from .deployment import StormCluster
 
 
 class Stage(NamedTuple):
     """What an event acts on."""
 
-    servers: Deployment[Any]
+    servers: StormCluster[Any]
     near_pid: int
     """The process of the clients that a cut leaves with the primary."""
     restore: Callable[[], None] | None
@@ -56,7 +56,7 @@ def _let_logins_expire(stage: Stage) -> None:
     stage.servers.sleep(stage.servers.ground.ttl_s)
 
 
-def _lose_primary(servers: Deployment[Any], how: Callable[[ServerProcess], None]) -> ServerProcess:
+def _lose_primary(servers: StormCluster[Any], how: Callable[[ServerProcess], None]) -> ServerProcess:
     old: ServerProcess = servers.primary()
     servers.absent.add(old)
     how(old)

@@ -10,7 +10,7 @@ from typing import Any
 
 from ..servers import ServerProcess
 from ..servers.etcd import EtcdServer
-from .deployment import CLIENT_TIMEOUT_S, Deployment, Ground, Write
+from .deployment import CLIENT_TIMEOUT_S, Ground, StormCluster, Write
 
 USER = "storm"
 PROBE = {"key": "aG9sZGZhc3QvLXByb2Jl", "value": "MQ=="}
@@ -27,7 +27,7 @@ class _AdvertisingEtcd(EtcdServer):
         return words
 
 
-class EtcdMembers(Deployment[_AdvertisingEtcd]):
+class EtcdMembers(StormCluster[_AdvertisingEtcd]):
     """Three members. With a login, its tokens expire after half a lease."""
 
     def __init__(self, ground: Ground) -> None:

@@ -8,10 +8,10 @@ from typing import Any
 import pymongo
 
 from ..servers.mongodb import MongoServer
-from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Deployment, Ground, Write
+from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Ground, StormCluster, Write
 
 
-class ReplicaSet(Deployment[MongoServer]):
+class ReplicaSet(StormCluster[MongoServer]):
     """Three members that all keep data and vote."""
 
     def __init__(self, ground: Ground) -> None:

@@ -10,10 +10,10 @@ import psycopg
 from psycopg.pq import ExecStatus
 
 from ..servers.postgres import PostgresServer, binary, prepare, template
-from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Deployment, Ground, Write
+from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Ground, StormCluster, Write
 
 
-class PostgresPair(Deployment[PostgresServer]):
+class PostgresPair(StormCluster[PostgresServer]):
     """A primary and its standby. When one has been silent for `DETECT_S`, the other goes on alone."""
 
     stop_signal = signal.SIGINT  # After SIGTERM, the server would wait for its clients to leave.

@@ -15,7 +15,7 @@ from ..servers import ServerProcess
 from ..servers.quorum import SYNCED
 from ..servers.redis import RedisServer
 from ..servers.redis_deployments import BUS_ABOVE, SERVICE, ClusterNode, Sentinel, ask, info
-from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Deployment, Ground, Stuck, Write
+from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Ground, StormCluster, Stuck, Write
 
 R = TypeVar("R", bound=RedisServer)
 
@@ -23,7 +23,7 @@ library: Any = redis
 TIMEOUTS = {"socket_timeout": CLIENT_TIMEOUT_S, "socket_connect_timeout": CLIENT_TIMEOUT_S}
 
 
-class _OnRedis(Deployment[R]):
+class _OnRedis(StormCluster[R]):
     def version(self) -> str:
         found = info(self.members[0].port, "INFO SERVER")
         return f"Valkey {found['valkey_version']}" if "valkey_version" in found else found["redis_version"]

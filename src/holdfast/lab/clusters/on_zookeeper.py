@@ -7,10 +7,10 @@ from pathlib import Path
 
 from ..servers import ServerProcess, free_port
 from ..servers.zookeeper import TICK_MS, ZooKeeperServer, kazoo
-from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Deployment, Ground, Write
+from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Ground, StormCluster, Write
 
 
-class ZooKeeperMembers(Deployment[ZooKeeperServer]):
+class ZooKeeperMembers(StormCluster[ZooKeeperServer]):
     """Three members. ZooKeeper has no command for a planned failover."""
 
     def __init__(self, ground: Ground) -> None:

@@ -22,7 +22,7 @@ from .. import history
 from . import aims, clients
 from .catalog import CLUSTERS
 from .clients import CELLS, CLIENTS, PACE_S, SIDES
-from .deployment import CLIENT_TIMEOUT_S, SETTLE_S, Deployment, Ground, Stuck, Write
+from .deployment import CLIENT_TIMEOUT_S, SETTLE_S, Ground, StormCluster, Stuck, Write
 from .events import EVENTS, ClusterEvent, Stage
 from .findings import ClusterFindings, longest_pause_s
 from .network import Switchboard
@@ -127,7 +127,7 @@ def _keep_logs(data: Path, raw: Path) -> None:
         shutil.copy(log, raw / f"server-{log.parent.name}.log")
 
 
-def _play(servers: Deployment[Any], kind: ClusterEvent, found: ClusterFindings, folder: Path) -> None:
+def _play(servers: StormCluster[Any], kind: ClusterEvent, found: ClusterFindings, folder: Path) -> None:
     ground = servers.ground
     urls = [servers.url(turn) for turn in range(CLIENTS)]
     if kind.has_recovery:

@@ -15,10 +15,9 @@ from functools import partial, update_wrapper
 from types import MethodType
 from typing import Any
 
-from .._runtime import strands
 from .._util.messages import get_logger
 from ..errors import HoldfastError
-from . import call_stack
+from . import call_stack, strands
 
 log = get_logger("holdfast.session")
 
