@@ -11,6 +11,7 @@ SEEDS       ?= 1-200
 SIM_ARGS    ?=
 STORM_ARGS  ?=
 SOAK_ARGS   ?=
+CLUSTERS_ARGS ?=
 MUTANTS_ARGS ?=
 
 BIN  = $(VENV)/bin
@@ -35,7 +36,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 --processor-time=0 $(NO_SKIPS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm soak pictures evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm clusters soak pictures evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## show this list
@@ -78,6 +79,12 @@ test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in bu
 	    --junitxml="build/results/$$(basename "$$servers")-servers.xml" $(PYTEST_ARGS) || exit 1; \
 	done
 
+test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest servers through failovers, restarts and cuts; about an hour
+	@sh tools/server_versions.sh build/servers
+	@for servers in build/servers/*/; do \
+	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/lab/clusters $(PYTEST_ARGS) || exit 1; \
+	done
+
 sanitize: $(VENV)/.ready-test ## test the C extension under gcc's sanitizers, and fuzz it for a minute
 	@sh tools/sanitize.sh '$(BIN)/python' 60
 
@@ -88,6 +95,7 @@ generate: blocking reference ## write all generated files: the next two targets,
 	@$(BIN)/python -m tools.pictures
 	@$(BIN)/python -m tools.choosing_page
 	@$(BIN)/python -m tools.claim_table
+	@$(BIN)/python -m tools.cluster_table
 
 blocking: $(VENV)/.ready-check ## generate the blocking API from the asyncio API
 	@$(BIN)/python -m tools.unasync
@@ -126,6 +134,9 @@ one-process: $(VENV)/.ready-test ## look for faults among the threads, tasks and
 
 storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network cuts and restarts (MINUTES=10 ENGINE=redis STORM_ARGS=…)
 	@$(BIN)/holdfast storm --for '$(MINUTES)m' $(if $(ENGINE),--engine '$(ENGINE)') $(STORM_ARGS)
+
+clusters: $(VENV)/.ready-test ## measure clusters under failovers, restarts and cuts, 25 minutes; writes docs/project/clusters.md (CLUSTERS_ARGS='--cluster etcd')
+	@$(BIN)/python -m tools.cluster_table --run $(CLUSTERS_ARGS)
 
 soak: $(VENV)/.ready-test ## check for leaks of held locks, names, timeouts and clients on all engines, about 30 minutes (ENGINE=redis SOAK_ARGS='--held 100000 --minutes 10')
 	@$(BIN)/python -m bench.soak $(if $(ENGINE),--engine '$(ENGINE)') $(SOAK_ARGS)

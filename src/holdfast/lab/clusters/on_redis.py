@@ -31,6 +31,15 @@ class _OnRedis(StormCluster[R]):
     def data(self, member: R) -> list[Path]:
         return [*member.folder.glob("appendonly*"), *member.folder.glob("*.rdb")]
 
+    def shut_down(self, server: ServerProcess) -> None:
+        # A replica that has just synchronized writes a new log, and meanwhile refuses to shut down.
+        def is_idle() -> bool:
+            told = info(server.port, "INFO PERSISTENCE")
+            return "1" not in (told.get("aof_rewrite_in_progress"), told.get("aof_rewrite_scheduled"))
+
+        self.wait("a member to write its log", is_idle)
+        super().shut_down(server)
+
     def direct_write(self, member: R) -> Write:
         client = self._client(member.port, 1.0)
         return lambda: self._write(client)

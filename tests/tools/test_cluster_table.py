@@ -1,0 +1,31 @@
+"""The page of clusters shows every scenario as it was measured."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+from holdfast.lab.clusters.catalog import scenarios
+from holdfast.lab.clusters.findings import ClusterFindings
+from tools import cluster_table
+
+
+def shown(event: str, **figures: Any) -> str:
+    found = ClusterFindings("etcd", event, 15.0, "3.4", writes=9, leaders=6, away_s=1.0, **figures)
+    return cluster_table.results([{"findings": dataclasses.asdict(found)}])
+
+
+def test_the_page_is_made_from_the_saved_results() -> None:
+    assert cluster_table.PAGE.read_text(encoding="utf-8") == cluster_table.page(), "run `make generate`"
+
+
+def test_every_scenario_has_a_saved_result() -> None:
+    assert {(row["findings"]["cluster"], row["findings"]["event"]) for row in cluster_table.saved()} == set(scenarios())
+
+
+def test_a_missed_aim_is_bold_and_an_excused_one_names_its_exception() -> None:
+    table = shown("failover", second_holders=2, lost_writes=3, deposed=1, problems=["it rained"])
+    assert "| **2** | **3 of 9** | **1 of 6** | 1.0 | **no end** |" in table
+    assert "Of 1 scenarios, 0 met every aim." in table
+    assert "- etcd, 3.4, planned failover: it rained." in table
+    assert "| 2 (2) | 3 of 9 (1) | 0 of 6 |" in shown("empty", second_holders=2, lost_writes=3, pause_s=1.0)
