@@ -42,6 +42,11 @@ async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Await
         operation.close()
 
 
+def operation_on(link: object, request: Request[T]) -> Generator[Sequence[Any], list[Any], T]:
+    """Return the operation of a request whose body takes a link. Its result is parsed."""
+    return request.parse((yield from request.body(link)))
+
+
 def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any], T]:
     """Return the operation that sends one request."""
     body: Any = request.body

@@ -156,8 +156,10 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
     if "tokens_above" in options:
         from .raised_tokens import RaisedTokens
 
-        # With 18 digits, the sum still fits the signed 64 bits of a fenced column.
-        return cast(Engine, RaisedTokens(engine, int(_number(options, "tokens_above", r"\d{1,18}"))))
+        above = int(_number(options, "tokens_above", r"\d{1,30}"))
+        if above >= 2**53 - 1:
+            raise Misuse(f"the URL option tokens_above={above} is too high: fences take no token above 2**53 - 1")
+        return cast(Engine, RaisedTokens(engine, above))
     return engine
 
 

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from ..._transport.operations import ParallelOperations, in_batches, run, run_async
+from ..._transport.operations import ParallelOperations, in_batches, operation_on, run, run_async
 from ..._util.clock import monotonic
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
@@ -62,14 +62,14 @@ class EtcdLink(EtcdLinkBase):
 
     def call(self, request: Request[T], timeout_s: float) -> T:
         exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s)
-        result: T = run(request.body(self), exchange)
+        result: T = run(operation_on(self, request), exchange)
         return result
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         until = monotonic() + timeout_s
         results: list[T | Exception] = []
         for batch in _batches(requests):
-            operations = ParallelOperations(request.body(self) for request in batch)
+            operations = ParallelOperations(operation_on(self, request) for request in batch)
             while operations.requests:
                 operations.receive(self._calls.exchange(operations.requests, until, waits=False))
             results += operations.results
@@ -148,14 +148,14 @@ class AsyncEtcdLink(EtcdLinkBase):
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s)
-        result: T = await run_async(request.body(self), exchange)
+        result: T = await run_async(operation_on(self, request), exchange)
         return result
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         until = monotonic() + timeout_s
         results: list[T | Exception] = []
         for batch in _batches(requests):
-            operations = ParallelOperations(request.body(self) for request in batch)
+            operations = ParallelOperations(operation_on(self, request) for request in batch)
             while operations.requests:
                 operations.receive(await self._calls.exchange(operations.requests, until))
             results += operations.results

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
-from ..._transport.operations import run_async
+from ..._transport.operations import operation_on, run_async
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
@@ -65,7 +65,7 @@ class AsyncZooKeeperLink(ZooKeeperLinkBase):
                 raise self._timeout_error(timeout_s, wrote)
             return replies
 
-        result: T = await run_async(request.body(self), exchange)
+        result: T = await run_async(operation_on(self, request), exchange)
         return result
 
     async def _call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:

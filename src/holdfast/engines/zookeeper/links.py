@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Self, TypeVar
 
-from ..._transport.operations import ParallelOperations, run
+from ..._transport.operations import ParallelOperations, operation_on, run
 from ..._util.clock import monotonic
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
@@ -50,7 +50,7 @@ class ZooKeeperOperations(ParallelOperations):
 
     def __init__(self, link: ZooKeeperLinkBase, requests: Sequence[Request[Any]]) -> None:
         self._wrote = [False] * len(requests)
-        super().__init__(request.body(link) for request in requests)
+        super().__init__(operation_on(link, request) for request in requests)
 
     def fail(self, error: Callable[[bool], HoldfastError]) -> None:
         """Abort the unfinished operations. The result of each is ``error(wrote)``, by whether it has sent a write."""
@@ -227,7 +227,7 @@ class ZooKeeperLink(ZooKeeperLinkBase):
                 raise self._timeout_error(timeout_s, wrote)
             return replies
 
-        result: T = run(request.body(self), exchange)
+        result: T = run(operation_on(self, request), exchange)
         return result
 
     def _call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
