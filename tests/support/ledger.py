@@ -20,6 +20,8 @@ class Ledger:
         self.tokens: dict[int, int] = defaultdict(int)
         self.events: list[tuple[str, str, int]] = []
         self.wrong: list[str] = []
+        # Tests clear `events`, and the next owner may be told before a member whose lease has ended.
+        self._unrevoked: Counter[tuple[str, int]] = Counter()
 
     def callbacks(self, member: str, while_revoking: Callable[[int], Any] | None = None) -> dict[str, Any]:
         """For ``join``."""
@@ -27,6 +29,7 @@ class Ledger:
         def assigned(partition: int, lease: Any) -> None:
             with self.lock:
                 self.events.append(("+", member, partition))
+                self._unrevoked[member, partition] += 1
                 who, before = self.owner.get(partition, ("", None))
                 if not lease.is_held:  # a client that was closed meanwhile
                     return
@@ -40,7 +43,9 @@ class Ledger:
             with self.lock:
                 if self.owner.get(partition, ("", None))[0] == member:
                     del self.owner[partition]
-                elif ("+", member, partition) not in self.events:
+                if self._unrevoked[member, partition]:
+                    self._unrevoked[member, partition] -= 1
+                else:
                     self.wrong.append(f"{partition} was taken from {member}, who never had it")
                 self.events.append(("-", member, partition))
 
