@@ -101,7 +101,7 @@ SECTIONS = {
             "engines.document.stores.dynamodb: DynamoStore",
             "engines.document.stores.s3: S3Store",
             "engines.document.stores.kubernetes: KubernetesStore",
-            "engines.document: DocumentStore Document Throttled DocumentWatch AdvisoryLocks ServerAccess",
+            "engines.document: DocumentStore Document Throttled DocumentWatch AdvisoryLocks ServerAccess Continuity*",
         ],
     },
 }
@@ -115,6 +115,7 @@ ONLY = {
     "AsyncClock": ["now", "advance"],
     "Claim": ["id", "weight", "ttl_s", "owner", "payload"],
     "Turnstile": ["kind", "name", "capacity", "address"],
+    "Continuity": ["lost", "saw"],
     "Fault": [],
     "ScriptedEngine": ["unavailable", "available"],
     "StoreMap": ["name", "nodes", "replicas", "write", "read", "partitions", "epoch", "strict", "moving", "partition"],
