@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import ast
 import contextlib
+import inspect
+import textwrap
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -11,6 +14,7 @@ import pytest
 
 import holdfast
 from holdfast import LeaseLost, Misuse
+from holdfast.core.claim_state import ClaimState, Phase
 from holdfast.hooks import Event
 from tests.support.signal_handlers import HandlerAtLine, use_in_handlers
 
@@ -42,6 +46,16 @@ def test_a_handler_may_close_the_client_in_the_middle_of_an_acquire(
             break
         number += 19
     assert number > 100
+
+
+@pytest.mark.parametrize("step", [ClaimState._step, ClaimState._end])
+def test_python_has_no_place_to_run_a_handler_within_a_step_of_a_claim(step: Callable[..., object]) -> None:
+    """Which is why `HandlerAtLine` passes over these lines."""
+    tree = ast.parse(textwrap.dedent(inspect.getsource(step)))
+    (block,) = (node for node in ast.walk(tree) if isinstance(node, ast.With))
+    assert not [node for node in ast.walk(block) if isinstance(node, ast.Call | ast.For | ast.While)]
+    assert Phase.__hash__ is str.__hash__  # that of other enums is written in Python
+    assert Phase.__eq__ is str.__eq__
 
 
 def test_a_lock_has_one_holder_even_if_a_handler_takes_it_in_the_middle_of_an_acquire() -> None:

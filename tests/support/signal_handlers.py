@@ -21,6 +21,10 @@ IN_ONE_GO = (
     "if address in self.queues:",
     "del self.queues[address]",
     "self.queues[address] = after",
+    "self.phase, effects = steps[self.phase]",
+    "self.why = self.why if self.phase in _ENDS else why",
+    "(self.phase, effects), self.leave_at = steps[self.phase], leave_at",
+    "self.leave_until, self.under_way = until, None",
 )
 """Lines that follow a check without a call in between. Python runs handlers after calls, so none can come there."""
 
