@@ -11,7 +11,7 @@ import pytest
 from tests.support import ROOT, engines
 
 PAGE = (ROOT / "docs" / "project" / "guarantees.md").read_text()
-GLANCE, *SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
+_TWO_HOLDERS, GLANCE, *SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
 TABLES = GLANCE.split("\n### ")[1:]
 ENGINES = {section.split()[0].strip(":"): section for section in SECTIONS}
 LINK = re.compile(r'\[[^\]]+\]\(\.\./\.\./(tests/[\w/]+\.py) "(test_\w+)"\)')
