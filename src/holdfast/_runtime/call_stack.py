@@ -73,13 +73,13 @@ def is_suspended(exit_call: object) -> bool:
 
 
 def _stands_still(one: Any) -> bool:
-    if type(one) is AsyncGeneratorType and not one.ag_running:
+    kind: object = type(one)
+    if kind is AsyncGeneratorType and not one.ag_running:
         # That of an asynccontextmanager is a block around its caller. asyncio itself finishes one that was dropped.
-        users: list[Any] = gc.get_referrers(one)
-        return not any(
-            (user if type(user) is dict else getattr(user, "__dict__", {})).get("gen") is one for user in users
-        )
-    return type(one) is GeneratorType and not one.gi_running
+        users = gc.get_referrers(one)
+        fields: list[Any] = [user if type(user) is dict else getattr(user, "__dict__", {}) for user in users]
+        return not any(its.get("gen") is one for its in fields)
+    return kind is GeneratorType and not one.gi_running
 
 
 def was_called(function: Callable[..., Any], argument: object) -> bool:

@@ -60,4 +60,7 @@ class RaisedTokens:
 
 
 def _then(request: Request[T], change: Callable[[T], T]) -> Request[T]:
-    return replace(request, parse=lambda reply: change(request.parse(reply)))
+    def parse(reply: Any) -> T:
+        return change(request.parse(reply))
+
+    return replace(request, parse=parse)
