@@ -73,7 +73,7 @@ def is_suspended(exit_call: object) -> bool:
 
 
 def _stands_still(one: Any) -> bool:
-    kind: object = type(one)
+    kind = cast(object, type(one))
     if kind is AsyncGeneratorType and not one.ag_running:
         # That of an asynccontextmanager is a block around its caller. asyncio itself finishes one that was dropped.
         users = gc.get_referrers(one)
