@@ -64,7 +64,7 @@ class ClientView(NamedTuple):
 class Wire:
     """A client's side of the engine. Its requests are plain values, which `Server` passes to the real engine."""
 
-    capabilities, identity = MemoryEngine.capabilities, "memory"
+    capabilities, identity, continuity = MemoryEngine.capabilities, "memory", None
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> list[Request[Any]]:
         return [self._request("renew", tuple(items))]
