@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
+from itertools import takewhile
 from random import Random
 from typing import Any, TypeVar, cast
 
@@ -119,6 +120,7 @@ class _Socket:
         self.where, self.closed, self.received_at = where, False, tasks.now()
         self._tasks, self._wire, self._serving = tasks, wire, serving
         self._owed: dict[_Reply, None] = {}
+        self._sent: list[tuple[float, bytes]] = []
 
     def send(self, payload: bytes) -> _Reply:
         reply = _Reply()
@@ -126,6 +128,7 @@ class _Socket:
             self._tasks.later(0.0, partial(reply.set_result, Unavailable(f"the connection to {self.where} is closed")))
         else:
             self._owed[reply] = None
+            self._sent.append((self._tasks.scheduler.now, payload))
             self._wire.requests.carry(self._serving, self._serve, (payload, reply))
         return reply
 
@@ -138,6 +141,10 @@ class _Socket:
             del self._owed[reply]
             self.received_at = self._tasks.now()
             reply.set_result(result)
+
+    def has_carried(self, claim_id: str, since: float) -> bool:
+        recent = takewhile(lambda sent: sent[0] >= since, reversed(self._sent))
+        return any(claim_id.encode() in payload for _, payload in recent)
 
     def is_idle(self) -> bool:
         return not self._owed
@@ -240,8 +247,10 @@ class QuorumLink(AsyncQuorumCalls):
         status = outcome.get(claim_id) if isinstance(outcome, dict) else outcome  # a waiter's renewal is an attempt too
         if claim_id and isinstance(status, ClaimStatus) and status.state in (State.WAITING, State.BUSY):
             for node, wire in enumerate(self._wires):
-                if connection := self._connections.get(node):
-                    self._attempts.failed(claim_id, began, node, wire, cast(_Socket, connection.connection).is_idle)
+                # A node that this attempt has not reached may keep the grant of an earlier one, whose undo was lost.
+                connection = self._connections.get(node)
+                if connection and (socket := cast(_Socket, connection.connection)).has_carried(claim_id, began):
+                    self._attempts.failed(claim_id, began, node, wire, socket.is_idle)
         return outcome
 
     async def _exchange(self, round: QuorumRound, until: float) -> list[Any]:
