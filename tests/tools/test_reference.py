@@ -72,7 +72,7 @@ def test_a_class_has_the_methods_that_python_finds_also_inherited_ones(path: str
 
 def test_a_signature_is_that_of_the_source() -> None:
     assert api.signature(pages.definition("holdfast.testing.client")) == (
-        "client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> FakeClient"
+        "client(*, patience_s: float | None = None, hooks: Sequence[Hook] = ()) -> FakeClient"
     )
 
 

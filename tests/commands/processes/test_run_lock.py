@@ -105,8 +105,7 @@ def test_who_loses_the_lock_while_others_share_it_queues_again(fleet: Fleet, hol
         client = fleet.clients[-1]
         (state,) = [one for one in client.session.claim_states.values() if one.turnstile.kind == "lock"]
         before = state.token
-        client.session.renewer.remove(state)
-        client.session.renewer.end(state, "lost", "evicted")
+        client.session.renewer.lose(state, "evicted")
         session = fleet.clients[0].session
         drive(session.call(session.engine.leave(state.turnstile, state.claim.id, True)))
         for other in others:
