@@ -229,7 +229,8 @@ class Renewer(ClaimRegistry):
                 error = reply
             else:
                 statuses.update(reply)
-        again_at = self.runtime.now() + pause_s(self.runtime, due[0])
+        # An engine that has renewed some is slow, not down. A pause would waste time that it needs for the others.
+        again_at = self.runtime.now() + (0.0 if statuses else pause_s(self.runtime, due[0]))
         for claim_state, claim in zip(due, claims, strict=True):
             if claim_state.claim.id != claim.id:
                 continue  # its waiter has entered anew meanwhile, and the reply is about the former claim
