@@ -11,6 +11,7 @@ import pytest
 
 import holdfast
 from holdfast._util.interruptions import raise_interruption
+from holdfast._util.secret_url import hide_variables
 from holdfast.errors import Unavailable
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="Windows has no SIGUSR1")
@@ -40,6 +41,14 @@ def wrapped(function: Callable[[], object]) -> None:
 def test_a_limit_is_not_taken_for_an_error_that_was_raised_in_its_place(strike: Callable[[], None]) -> None:
     with pytest.raises(Unavailable) as caught:
         wrapped(lambda: wrapped(strike))
+    with pytest.raises(Limit):
+        raise_interruption(caught.value)
+
+
+def test_a_limit_is_still_known_after_a_function_has_hidden_its_variables(strike: Callable[[], None]) -> None:
+    with pytest.raises(Limit) as caught:
+        hide_variables(wrapped)(strike)
+    assert "wrapped" not in [entry.name for entry in caught.traceback]
     with pytest.raises(Limit):
         raise_interruption(caught.value)
 

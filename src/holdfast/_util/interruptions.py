@@ -9,14 +9,14 @@ from __future__ import annotations
 import signal
 import threading
 import traceback
-from types import FrameType
+from types import FrameType, TracebackType
 
 
 def interruption_in(error: BaseException) -> BaseException | None:
     """Return the exception of a signal handler, if ``error`` is one or was raised in its place."""
     if threading.current_thread() is not threading.main_thread():
         return None
-    handlers = {getattr(signal.getsignal(number), "__code__", None) for number in range(1, signal.NSIG)}
+    handlers = _handlers()
     chain, frames = [error], _frames_of(error)
     unwound = set(frames) - set(frames[:1])
     while not any(frame.f_code in handlers for frame in frames):
@@ -37,6 +37,18 @@ def raise_interruption(error: BaseException) -> None:
     """Raise what `interruption_in` finds."""
     if (interruption := interruption_in(error)) is not None:
         raise interruption from None
+
+
+def handlers_traceback(error: BaseException) -> TracebackType | None:
+    """Return the part of a traceback that begins in a signal handler, if there is one."""
+    rest, handlers = error.__traceback__, _handlers()
+    while rest is not None and rest.tb_frame.f_code not in handlers:
+        rest = rest.tb_next
+    return rest
+
+
+def _handlers() -> set[object]:
+    return {getattr(signal.getsignal(number), "__code__", None) for number in range(1, signal.NSIG)}
 
 
 def _frames_of(error: BaseException) -> list[FrameType]:

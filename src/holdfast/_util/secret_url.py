@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, ParamSpec, Self, SupportsIndex, TypeVar, cast
 from urllib.parse import unquote
 
-from .interruptions import interruption_in
+from .interruptions import handlers_traceback, interruption_in
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -111,15 +111,17 @@ def hide_variables(function: Callable[P, T]) -> Callable[P, T]:
 def _without_traceback(error: BaseException) -> BaseException:
     """Remove the traceback of an error and of its causes, and return the error.
 
-    If it was raised in place of a signal handler's exception, return that one: only the traceback tells them apart.
+    If it was raised in place of a signal handler's exception, return that one. It keeps the handler's own frames, by
+    which the callers tell it from an error.
     """
     error = interruption_in(error) or error
+    kept = handlers_traceback(error)
     cause: BaseException | None = error
     while cause is not None and cause.__traceback__ is not None:
         cause.__traceback__ = None
         cause.__context__ = None
         cause = cause.__cause__
-    return error
+    return error.with_traceback(kept)
 
 
 def _masked_in_text(found: re.Match[str]) -> str:

@@ -21,6 +21,7 @@ from ..._transport.redis.protocol import ErrorReply, pack, reply_or_error
 from ..._transport.redis.target import RedisTarget
 from ..._transport.urls import ONLY_SERVICE
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ...continuity import Continuity
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
@@ -274,6 +275,7 @@ class SentinelLink(RedisLink):
         try:
             connection = RedisConnection(query.server, timeout_s)
         except HoldfastError as error:
+            raise_interruption(error)
             return [None, error]
         try:
             return [connection, *connection.exchange(b"".join(query.bodies), 2, timeout_s)]
