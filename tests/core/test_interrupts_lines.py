@@ -32,7 +32,11 @@ def small_heap() -> Iterator[None]:
     """Exempt what earlier tests have left from the hundreds of collections here."""
     gc.collect()
     gc.freeze()
+    # If a coroutine that never began is collected inside a named tuple's constructor, Python fails to warn of it.
+    gc.disable()
     yield
+    gc.collect()
+    gc.enable()
     gc.unfreeze()
 
 

@@ -51,6 +51,9 @@ class Blocking:
             return lambda *args, **options: self._call(name, args, options)
         return self._call("__getattribute__", (name,), {})
 
+    def __getitem__(self, key: Any) -> Any:
+        return self._call("__getitem__", (key,), {})
+
     def _call(self, name: str, args: Any, options: Any) -> Any:
         plain = [arg._inner if isinstance(arg, Blocking) else arg for arg in args]
 

@@ -116,9 +116,10 @@ def test_a_slow_renewal_does_not_take_a_newer_client_for_dead(server: LivePostgr
 
 
 def test_the_functions_are_upgraded_beside_a_running_client_of_an_older_release(
-    server: LivePostgres, connect: Connect, start_peer: Callable[..., Peer]
+    server: LivePostgres, connect: Connect, request: pytest.FixtureRequest
 ) -> None:
-    older = start_peer(server.url + TIED, launcher=OLDER_RELEASE)
+    older = Peer("sync", server.url + TIED, launcher=OLDER_RELEASE)
+    request.addfinalizer(older.close)
     older.do("acquire", "x", 60.0)
     client = connect(server.url + TIED)
     assert client.lock("x").try_acquire() is None
