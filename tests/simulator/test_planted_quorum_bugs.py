@@ -91,7 +91,7 @@ def plans_of(workload: str) -> Callable[[int], Plan]:
 
 
 BUGS = [
-    (any_answer_has_the_token, lossy_locks, "handles", 15),
+    (any_answer_has_the_token, lossy_locks, "handles", 539),
     (token_is_told_to_no_node, plans_of("lock"), "tokens", 3),
     (minority_is_enough, plans_of("cells"), "linearizable", 2),
     (read_shows_a_raised_fence, plans_of("cells"), "linearizable", 7),
