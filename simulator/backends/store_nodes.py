@@ -49,6 +49,7 @@ class StoreNodes(Backend):
     * ``long neglect``: a ``part`` in a run that has no repairs until late.
     * ``long turn``: a ``turn`` that is measured in graces.
     * ``long setback``: a node is cut off, and returns with a clock that has stood still meanwhile.
+    * ``wrong clock``: the wall clock of a node is set forward or back, and stays so.
     """
 
     name = "store"
@@ -139,6 +140,9 @@ class StoreNodes(Backend):
                         for one in ways
                     ]
                 )
+            case "wrong clock":
+                server.clock.step_wall(fault.size)
+                return nothing
             case "server leap":
                 server.clock.leap(fault.size)
                 return lambda: None

@@ -1,8 +1,8 @@
 """Workloads in which a store outlives its tombstones: keys are deleted, expire and return, while nodes are away.
 
-Times are measured in graces. The faults stay within what the store assumes: one node at a time loses its data or is
-away for long. Two are away only if neither has missed a deletion before, or in a blackout of all nodes. Every fourth
-seed of `StoreDays` has one of the `HARDSHIPS` instead, and all other nodes answer.
+Times are measured in graces. One node at a time loses its data or is away for long. Two are away only if neither has
+missed a deletion before, or in a blackout of all nodes. Of four seeds of `StoreDays`, one has one of the `HARDSHIPS`,
+one has clocks that are wrong by up to years, and in one an operator purges without the node that is away.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import ClassVar
 from holdfast.errors import HoldfastError
 from holdfast.lab.checkers import Verdict, linearizable, progress
 from holdfast.lab.history import Event, by_time
+from holdfast.store.data.map import StoreMap
 from holdfast.store.data.record import GRACE_MS
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 
@@ -29,12 +30,11 @@ GRACE = "store.data.record.GRACE_MS"
 OUTAGES = ("long bounce", "long bounce", "long halt", "long part", "long twins")
 BLACKOUT = "long blackout"
 NEGLECT = "long neglect"
-HARDSHIPS = (NEGLECT, BLACKOUT, "long turn", "long setback")
-"""In these, a node still has a deleted value when the tombstones are gone, and is not emptied. Nobody repairs until
-late; a blackout outlasts `HELD_MS`, as if it took a month or the nodes were full; a second node loses its data; a node
-returns with its clock behind.
-"""
-NOT_HELD = (("store.data.record.HELD_MS", 1000), ("lua.HELD", 1000))
+SETBACK = "long setback"
+HARDSHIPS = (NEGLECT, BLACKOUT, "long turn", SETBACK)
+"""Nobody repairs until late; all nodes are off; a second node loses its data; a node returns with its clock behind."""
+
+WRONG_CLOCK = "wrong clock"
 LOSES_DATA = ("bounce", "wipe", "turn")
 FILL_S = 30.0
 ALL_LARGE = (("store.data.record.SMALL_BYTES", 0), ("lua.SMALL", 0))
@@ -122,7 +122,11 @@ class StoreHours(Store):
             host.memory["tokens"] = []  # an old token is refused only until the key's tombstone is purged
             await under_token(host, key)
         else:
-            ttl_s = random.choice((0.0, 0.1, 0.3)) * grace_s * (now < (self.graces - 1) * grace_s)
+            # When a value expires is the one thing that clocks decide, so the checker could not tell with wrong ones.
+            may_expire = (
+                now < (self.graces - 1) * grace_s and not host.plan.has(WRONG_CLOCK) and not host.plan.has(SETBACK)
+            )
+            ttl_s = random.choice((0.0, 0.1, 0.3)) * grace_s * may_expire
             rests[key] = now + ttl_s + grace_s * random.choice((0.0, 1.0, 1.0, 1.5)) * random.uniform(1.0, 1.2)
             if ttl_s:
                 expiries.append(now + ttl_s)
@@ -144,13 +148,12 @@ class StoreDays(StoreHours):
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
         plan = super().fitted(plan)
+        if plan.seed % 4 == 2:
+            return plan.but(faults=tuple(sorted((*plan.faults, *_wrong_clocks(plan, cls.graces * grace_of(plan))))))
         if plan.seed % 4:
             return plan
-        kind = HARDSHIPS[plan.seed // 4 % len(HARDSHIPS)]
-        outages = [fault for fault in plan.faults if fault.kind in (*OUTAGES, BLACKOUT)]
-        faults = tuple(fault._replace(kind=kind, on=outages[0].on) for fault in outages)
-        constants = (*plan.constants, *(NOT_HELD if kind == BLACKOUT else ()))
-        return plan.but(faults=faults, constants=constants, has_slow_messages=False)
+        kind, outages = HARDSHIPS[plan.seed // 4 % len(HARDSHIPS)], (*OUTAGES, BLACKOUT)
+        return plan.but(faults=tuple(one._replace(kind=kind) if one.kind in outages else one for one in plan.faults))
 
     def begin(self, host: Host) -> None:
         host.runtime.spawn(_maintain_rarely(host), "maintainer")
@@ -170,10 +173,26 @@ async def _maintain_rarely(host: Host) -> None:
             await client.refresh_map()
             await maintainer.round()
             await maintainer.fill_all(FILL_S)
-            await maintainer.repair()
+            await maintainer.repair(without=_given_up(host, client.map) if host.plan.seed % 4 == 3 else ())
         except HoldfastError:
             pause_s = FILL_S
         await client.sleep(FILL_S if maintainer.silent and host.random.random() < 0.7 else pause_s)
+
+
+def _given_up(host: Host, map: StoreMap) -> list[str]:
+    """Return the node that is in a long outage of its own, if a purge can leave it out."""
+    now, alone = host.environment.scheduler.now, ("long bounce", "long halt", "long part")
+    away = ["abcde"[SERVER - one.on] for one in host.plan.faults if one.kind in alone and one.at < now < one.until]
+    return [name for name in away if name in map.nodes and not map.moving]
+
+
+def _wrong_clocks(plan: Plan, lasts_s: float) -> Iterator[Fault]:
+    """Yield steps of a minute to three years: of one node's clock, or of all, which clients then follow."""
+    random = Random(f"{plan.seed}:clocks")
+    for _ in range(6):
+        at, by_s = round(random.uniform(0, lasts_s), 6), random.choice((-1, 1)) * round(10 ** random.uniform(1.8, 8))
+        for node in random.choice((range(plan.nodes), [random.randrange(plan.nodes)])):
+            yield Fault(at, WRONG_CLOCK, SERVER - node, size=by_s)
 
 
 def grace_of(plan: Plan) -> float:

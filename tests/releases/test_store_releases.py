@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import subprocess
 import sys
@@ -16,11 +17,13 @@ import holdfast
 from holdfast import StoreAdmin
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
+from holdfast.store.data.map import StoreMap
+from holdfast.store.maintenance import copying, purging
 from tests.support import ROOT
 
 pytestmark = pytest.mark.live
 
-OLDER = ROOT / "tests" / "releases" / "first.zip"
+FIRST, THIRD = (ROOT / "tests" / "releases" / name for name in ("first.zip", "third.zip"))
 KEYS = [f"key-{number}" for number in range(100)]
 NAME = "upgraded"
 
@@ -46,16 +49,16 @@ for line in sys.stdin:
 class OlderUser:
     """A program of the older release that uses the store, one call after the other."""
 
-    def __init__(self, nodes: dict[str, str], engine: str = "") -> None:
+    def __init__(self, nodes: dict[str, str], engine: str = "", release: Path = FIRST) -> None:
         self._process = subprocess.Popen(
             [sys.executable, "-c", PROGRAM, json.dumps(nodes), engine],
-            env={"PYTHONPATH": str(OLDER)},
+            env={"PYTHONPATH": str(release)},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             bufsize=1,
         )
-        assert str(OLDER) in self._answer()
+        assert str(release) in self._answer()
 
     def call(self, verb: str, *words: str) -> Any:
         assert self._process.stdin
@@ -81,8 +84,9 @@ def urls(nodes: QuorumServers, login: str = "") -> dict[str, str]:
     return {f"n{number}": f"redis://{login}127.0.0.1:{server.port}" for number, server in enumerate(nodes.servers)}
 
 
-def test_programs_of_two_releases_share_a_store(nodes: QuorumServers) -> None:
-    older = OlderUser(urls(nodes))
+@pytest.mark.parametrize("release", [FIRST, THIRD], ids=["first", "third"])
+def test_programs_of_two_releases_share_a_store(nodes: QuorumServers, release: Path) -> None:
+    older = OlderUser(urls(nodes), release=release)
     try:
         for key in KEYS:
             older.call("set", key, "old")
@@ -97,6 +101,40 @@ def test_programs_of_two_releases_share_a_store(nodes: QuorumServers) -> None:
             assert [older.call("get", key) for key in KEYS[:5]] == ["new", None, "newer", "older", "old"]
             older.call("set", KEYS[1], "again")
             assert store.get(KEYS[1]) == b"again"
+    finally:
+        older.close()
+
+
+@pytest.mark.parametrize("release", [FIRST, THIRD], ids=["first", "third"])
+def test_what_an_older_release_has_deleted_is_purged_by_agreement_while_it_runs(
+    nodes: QuorumServers, release: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import redis
+
+    def lifetimes() -> list[int]:
+        with contextlib.ExitStack() as stack:
+            servers = [stack.enter_context(redis.Redis(port=server.port)) for server in nodes.servers]
+            return [server.pttl(key) for server in servers for key in server.keys("*:gone")]
+
+    older, admin = (
+        OlderUser(urls(nodes), release=release),
+        StoreAdmin(None, NAME, map=StoreMap.static(urls(nodes), name=NAME)),
+    )
+    try:
+        for key in ("stays", "gone"):
+            older.call("set", key, "old")
+        older.call("delete", "gone")
+        assert max(lifetimes()) > 0
+        admin.repair()
+        assert lifetimes() == [-1] * 3
+        monkeypatch.setattr(copying, "GRACE_MS", -10_000)
+        monkeypatch.setattr(purging, "SETTLE_S", 0)
+        admin.repair()
+        assert lifetimes() == []
+        assert [older.call("get", key) for key in ("stays", "gone")] == ["old", None]
+        older.call("set", "gone", "again")
+        with holdfast.ShardedStore(urls(nodes), name=NAME, within_s=20.0) as store:
+            assert store.get_many(["stays", "gone"]) == {"stays": b"old", "gone": b"again"}
     finally:
         older.close()
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
-import textwrap
 from typing import Any, NamedTuple
 
 import pytest
@@ -39,6 +37,7 @@ from holdfast.routing.routes import Routes
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from tests.support.planting import rewrite
 
 SEEDS = range(1, 1500)
 
@@ -55,14 +54,7 @@ class Bug(NamedTuple):
     seeds: range = SEEDS
 
     def plant(self, patch: pytest.MonkeyPatch) -> None:
-        function = getattr(self.owner, self.function)
-        source = textwrap.dedent(inspect.getsource(function))
-        assert source.count(self.right) == 1
-        defined: dict[str, Any] = {}
-        # Outside its class, a function has no `super()` without arguments.
-        source = source.replace("super()", f"super({function.__qualname__.partition('.')[0]}, self)")
-        exec(source.replace(self.right, self.wrong), function.__globals__, defined)
-        patch.setattr(self.owner, self.function, defined[self.function])
+        rewrite(patch, self.owner, self.function, self.right, self.wrong)
 
 
 BUGS = {

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 
 import pytest
 
 from holdfast.store.data import record
+from holdfast.store.data.floor import NodeFloor
 from holdfast.store.data.map import Sets, StoreMap
-from holdfast.store.data.record import Record, WriteStamp
-from holdfast.store.maintenance import diagnosis, repair
-from holdfast.store.protocol import caspaxos, operation_run
+from holdfast.store.data.record import Record
+from holdfast.store.maintenance import diagnosis, purging
+from holdfast.store.maintenance.copying import NodeCopier
+from holdfast.store.protocol import caspaxos
 from holdfast.store.protocol.operation_run import OperationContext, OperationRun
 from holdfast.store.protocol.read_tally import QuorumTally
 from holdfast.store.protocol.write_tallies import VoteCount
@@ -39,7 +41,7 @@ def who_forgot_all_has_a_vote(patch: pytest.MonkeyPatch) -> None:
 
 def what_was_refused_was_never_done(patch: pytest.MonkeyPatch) -> None:
     """Though a node has it, whence it may come back."""
-    patch.setattr(caspaxos.ConditionalWrite, "refused", lambda self, stamp, votes: None)
+    patch.setattr(caspaxos.ConditionalWrite, "refused", lambda self, stamp, votes, generation: None)
 
 
 def what_differs_is_not_written_back(patch: pytest.MonkeyPatch) -> None:
@@ -72,29 +74,22 @@ def who_takes_no_writes_missed_none(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(NodeHealth, "refused_write", lambda self, name: None)
 
 
-def counters_start_again_after_a_purge(patch: pytest.MonkeyPatch) -> None:
-    next_stamp = OperationContext.next_stamp
+def a_purge_waits_for_no_node(patch: pytest.MonkeyPatch) -> None:
+    def present_ones(map: StoreMap, present: Collection[str], without: object) -> dict[int, list[str]]:
+        return {at: [name for name in map.sets(at)[0] if name in present] for at in range(map.partitions)}
 
-    def by_one(self: OperationContext, highest: WriteStamp, token: int | None = None) -> WriteStamp:
-        return next_stamp(self, highest, token)._replace(counter=highest.counter + 1)
-
-    patch.setattr(OperationContext, "next_stamp", by_one)
+    patch.setattr(purging, "_replicas", present_ones)
 
 
-def the_token_of_an_old_tombstone_wins(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(record, "outlives", lambda later, ended: False)
+def a_node_that_was_left_out_keeps_its_vote(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(NodeFloor, "excludes", lambda self, name, own: False)
 
 
-def only_the_maintainer_judges_ages(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(QuorumTally, "_is_witness", lambda self, name, compared_ms: True)
+def a_fill_keeps_what_the_node_had(patch: pytest.MonkeyPatch) -> None:
+    async def untouched(self: NodeCopier, name: str, incarnation: str) -> str:
+        return incarnation
 
-
-def reads_believe_leftovers(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(operation_run, "may_have_leftovers", lambda *_: False)
-
-
-def repairs_spread_leftovers(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(repair, "may_have_leftovers", lambda *_: False)
+    patch.setattr(NodeCopier, "_empty", untouched)
 
 
 def all_writers_draw_the_same_id(patch: pytest.MonkeyPatch) -> None:
@@ -149,11 +144,9 @@ def test_what_nodes_forgot_or_refused_and_nobody_noticed_is_found(
 @pytest.mark.parametrize(
     ("plant", "protocol", "first"),
     [
-        (counters_start_again_after_a_purge, "store-days", 29),
-        (the_token_of_an_old_tombstone_wins, "store-days", 26),
-        (only_the_maintainer_judges_ages, "store-days", 14),
-        (reads_believe_leftovers, "store-days", 4),
-        (repairs_spread_leftovers, "store-days", 40),
+        (a_purge_waits_for_no_node, "store-days", 1),
+        (a_node_that_was_left_out_keeps_its_vote, "store-days", 1),
+        (a_fill_keeps_what_the_node_had, "store-days", 1),
         (all_writers_draw_the_same_id, "strict-counter", 4),
     ],
     ids=lambda one: getattr(one, "__name__", None),

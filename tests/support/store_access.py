@@ -32,6 +32,8 @@ from holdfast.store.transport.node_health import NodeHealth
 T = TypeVar("T")
 BEGIN_S = 1_800_000_000.0
 NOBODY = RequestOrigin("", 0)
+LATEST = 2**40
+"""A generation that no floor refuses."""
 READS = (ReadRecords, ReadValues, ProbeNode, ScanRecords, SumRecords, ReadHints)
 
 
@@ -189,7 +191,7 @@ def put(nodes: Nodes, map: StoreMap, key: str, value: bytes | None, counter: int
     stamp = WriteStamp(0, counter, 7)
     at = place(map, key)
     for name in names or {name for kept in map.sets(at.partition) for name in kept}:
-        nodes.do(name, WriteRecords(map.origin, [(at, Record(stamp, value, **more))]))
+        nodes.do(name, WriteRecords(map.origin, [(at, Record(stamp, value, **more))], not map.strict, 0, LATEST))
 
 
 def serving(nodes: Nodes, map: StoreMap) -> None:

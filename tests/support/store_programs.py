@@ -51,14 +51,15 @@ class Store:
         self.nodes = Nodes(())
         self.map = StoreMap("s", "id", self.nodes.add(*"abc"[:replicas]), replicas, quorum, quorum, 4)
         serving(self.nodes, self.map)
-        self.first, *_, self.last = self.map.sets(self.map.partition("k"))[0]
+        names = self.map.sets(self.map.partition("k"))[0]
+        self.first, self.last = names[0], names[-1]
         self.program = Program(self.nodes, self.map)
 
-    def repair(self) -> StoreMaintainer:
+    def repair(self, **options: Any) -> StoreMaintainer:
         maintainer = StoreMaintainer(MemoryAccess(self.nodes, self.map))
         drive(maintainer.round())
         drive(maintainer.fill_all(30))
-        drive(maintainer.repair())
+        drive(maintainer.repair(**options))
         return maintainer
 
     def live(self, graces: float) -> None:

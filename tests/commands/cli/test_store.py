@@ -89,6 +89,18 @@ def test_accepting_a_loss_warns_that_deleted_keys_may_return(tmp_path: Path) -> 
     assert "deleted" not in run(tmp_path, "repair", "s", *nodes).stderr
 
 
+def test_a_node_that_is_away_is_shown_as_holding_up_the_purge(tmp_path: Path) -> None:
+    nodes = [word for name in "abc" for word in ("--node", f"{name}=sqlite:///{tmp_path}/{name}.db")]
+    run(tmp_path, "create", "s", *nodes)
+    (tmp_path / "c.db").write_bytes(b"no database" * 1000)
+    assert "holdfast store repair s --without c" in " ".join(run(tmp_path, "status", "s").stdout.split())
+    metrics = run(tmp_path, "status", "s", "--metrics").stdout.splitlines()
+    for name in "abc":
+        assert f'holdfast_store_node_holds_up_purging{{store="s",node="{name}"}} {int(name == "c")}' in metrics
+    refused = run(tmp_path, "repair", "s", "--without", "b", "--without", "c")
+    assert (refused.returncode, "fewer than 2 nodes" in refused.stderr) == (2, True)
+
+
 def test_the_doctor_checks_the_nodes_of_a_store(tmp_path: Path) -> None:
     nodes = [word for name in "abc" for word in ("--node", f"{name}=sqlite:///{tmp_path}/{name}.db")]
     run(tmp_path, "create", "s", *nodes, "--partitions", "16")

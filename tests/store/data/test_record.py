@@ -21,7 +21,6 @@ from holdfast.store.data.record import (
     Record,
     WriteStamp,
     accept,
-    outlives,
     promise,
     unpack,
 )
@@ -75,7 +74,7 @@ def test_a_promise_that_is_sent_again_changes_nothing_more(there: Record, fence:
 def test_neither_stamp_nor_fence_of_a_node_ever_falls(there: Record, asked: list[Record | WriteStamp]) -> None:
     for one in asked:
         _, stands = accept(there, one) if isinstance(one, Record) else promise(there, one)
-        assert stands.stamp >= there.stamp or outlives(stands, there)
+        assert stands.stamp >= there.stamp
         assert stands.fence >= there.fence
         there = stands
 
@@ -110,14 +109,17 @@ def test_a_promise_goes_above_all_that_stands() -> None:
     assert accept(there._replace(fence=NONE), Record(WriteStamp(1, 4, 0), b"w"))[0] == NEWER
 
 
-def test_what_is_gone_is_kept_for_the_grace_and_what_lives_for_ever() -> None:
-    now_ms = 10 * GRACE_MS
-    assert Record(WriteStamp(0, 1, 1), b"v").kept_until_ms(now_ms, now_ms - GRACE_MS) == 0
-    assert Record(WriteStamp(0, 1, 1), None, now_ms).kept_until_ms(now_ms, now_ms - GRACE_MS) == now_ms + GRACE_MS
-    assert Record(NONE, None, 0, WriteStamp(0, 1, 1)).kept_until_ms(now_ms, now_ms - GRACE_MS) == now_ms + GRACE_MS
-    assert (
-        Record(WriteStamp(0, 1, 1), b"v", now_ms + 5).kept_until_ms(now_ms, now_ms - GRACE_MS) == now_ms + 5 + GRACE_MS
-    )
-    assert not Record(WriteStamp(0, 1, 1), None, now_ms - GRACE_MS + 1).is_overdue(now_ms)
-    assert Record(WriteStamp(0, 1, 1), None, now_ms - GRACE_MS).is_overdue(now_ms)
-    assert not Record(WriteStamp(0, 1, 1), b"v").is_overdue(now_ms)
+def test_a_cache_keeps_what_is_gone_for_the_grace_by_the_senders_clock_and_what_lives_for_ever() -> None:
+    now_ms, stamp = 10 * GRACE_MS, WriteStamp(0, 1, 1)
+    assert Record(stamp, b"v").cached_until_ms(now_ms, now_ms) == 0
+    assert Record(stamp, None, now_ms).cached_until_ms(now_ms, 0) == now_ms + GRACE_MS
+    assert Record(stamp, None, 7).cached_until_ms(now_ms, 7) == now_ms + GRACE_MS
+    assert Record(stamp, b"v", now_ms + 5).cached_until_ms(now_ms, now_ms) == now_ms + 5 + GRACE_MS
+    assert now_ms < Record(stamp, None, 7).cached_until_ms(now_ms, now_ms) < now_ms + 5000
+
+
+def test_a_record_has_ended_if_it_is_a_bare_fence_or_its_time_is_over() -> None:
+    stamp = WriteStamp(0, 1, 1)
+    ended = [Record(stamp, None, 5), Record(stamp, b"v", 5), Record(NONE, None, 0, stamp)]
+    assert all(record.has_ended(5) for record in ended)
+    assert not any(one.has_ended(5) for one in (Record(stamp, None, 6), Record(stamp, b"v", 6), Record(stamp, b"")))

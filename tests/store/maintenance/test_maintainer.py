@@ -251,6 +251,7 @@ def test_a_node_for_which_hints_were_kept_is_behind_until_it_was_compared(
         spare,
         StoreHints(map.origin, first, [(place(map, key), Record(WriteStamp(0, nodes.now_ms() * 1000, 7), b"hinted"))]),
     )
+    put(nodes, map, key, b"hinted", nodes.now_ms() * 1000, *others)
     missed = next(key for key in KEYS[1:] if set(map.sets(map.partition(key))[0]) == {first, *others})
     put(nodes, map, missed, b"missed", 2, *others)
     rounds(maintainer, lambda: nodes.record(first, map, key).value == b"hinted")
@@ -291,9 +292,10 @@ def test_what_was_deleted_while_a_node_was_away_does_not_come_back_with_it(
     for _ in range(8):  # longer than deletions are remembered
         nodes.now_s += GRACE_MS / 1000 / 5
         rounds(maintainer, lambda: nodes.now_ms() - nodes.marker("a").compared_ms < GRACE_MS // 6)  # type: ignore[union-attr]
-    assert not any(nodes.record(name, map, key).stamp.counter for name in "acde" for key in KEYS)
+    left = {key for name in "acde" for key in KEYS if any(nodes.record(name, map, key).highest)}
+    assert left == kept_by(nodes, map, "b").keys() != set(KEYS), "it holds up only its own keys"
     nodes.down.clear()
-    rounds(maintainer, lambda: nodes.state("b") == EMPTY)
+    rounds(maintainer, lambda: nodes.state("b") == BEHIND or not any(kept_by(nodes, map, "b").values()))
     rounds(maintainer, all_serve(nodes))
     assert not any(nodes.holders(map, key) for key in KEYS)
 
@@ -334,19 +336,6 @@ def test_a_maintainer_records_which_nodes_are_alive(nodes: Nodes, map: StoreMap)
         drive(maintainer.round())
         nodes.now_s += 1
     assert [name for name in FIVE if access.health.is_suspect(name)] == ["d"]
-
-
-def test_who_finds_a_store_that_nobody_cared_for_says_what_that_may_mean(
-    nodes: Nodes, map: StoreMap, maintainer: StoreMaintainer, caplog: pytest.LogCaptureFixture
-) -> None:
-    drive(maintainer.begin())
-    nodes.now_s += GRACE_MS / 1000 - 10
-    drive(StoreMaintainer(MemoryAccess(nodes, map)).begin())
-    assert not caplog.text
-    nodes.now_s += GRACE_MS / 1000
-    drive(StoreMaintainer(MemoryAccess(nodes, map)).begin())
-    assert "for 2.0 hours" in caplog.text
-    assert "holdfast store repair store" in caplog.text
 
 
 def test_nobody_is_dropped_for_being_older_than_one_that_was_just_filled(
@@ -412,20 +401,3 @@ def test_what_does_not_help_is_tried_ever_more_rarely(nodes: Nodes, map: StoreMa
     assert 3 < sums < 40
     nodes.down.clear()
     rounds(maintainer, all_serve(nodes))
-
-
-def test_a_node_that_was_away_for_too_long_stays_suspect_until_it_was_emptied(
-    nodes: Nodes, map: StoreMap, maintainer: StoreMaintainer
-) -> None:
-    access = maintainer._access  # pyright: ignore[reportPrivateUsage]
-    drive(maintainer.round())
-    nodes.down.add("b")
-    for _ in range(6):
-        nodes.now_s += GRACE_MS / 1000 / 5
-        rounds(maintainer, lambda: nodes.now_ms() - nodes.marker("a").compared_ms < GRACE_MS // 6)  # type: ignore[union-attr]
-    assert access.health.is_suspect("b")
-    nodes.down.clear()
-    drive(maintainer.probe())
-    assert access.health.is_suspect("b")
-    drive(maintainer.round())
-    assert nodes.state("b") == EMPTY

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from holdfast.errors import Misuse, Unavailable
+from holdfast.store.data.floor import NodeFloor
 from holdfast.store.data.map import Server, Servers, StoreMap
 from holdfast.store.data.record import GRACE_MS, Record, WriteStamp
 from holdfast.store.data.requests import CLIENT_OUTDATED, NodeRefusal, NodeRequest, ProbeNode, ScanRecords, WriteRecords
@@ -372,3 +373,15 @@ def test_a_change_goes_on_after_a_node_got_another_url_in_the_middle(nodes: Node
     assert (cell.map.nodes["a"].url, cell.map.nodes["f"].url) == ("redis://elsewhere", "redis://f:7000")
     assert cell.map.epoch == before.epoch + 3
     assert all_there(nodes, cell.map)
+
+
+def test_the_new_nodes_get_the_floor_of_a_purge_that_ended_as_the_change_began() -> None:
+    nodes = Nodes("abc")
+    map = founded(nodes)
+    mover = DataMover(MemoryAccess(nodes, map), MemoryMapCell(map), wall=lambda: nodes.now_s)
+    drive(mover.begin(nodes.add(*"def")))
+    floor = NodeFloor(5, 5, {"gone": 3})
+    for name in "abc":
+        nodes.boxes[name].put("node", b"floor", floor.pack(), 0)
+    drive(mover.carry_out())
+    assert [nodes.do(name, ProbeNode(map.origin)).floor for name in "def"] == [floor] * 3

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -143,20 +144,27 @@ def test_a_write_between_the_look_and_the_copy_is_not_put_below_a_fence(nodes: N
     assert nodes.record("c", map, "k").stamp > (0, 7, 2)
 
 
-def test_hints_are_delivered_and_forgotten(nodes: Nodes, map: StoreMap) -> None:
+@pytest.mark.parametrize("is_cache", [False, True])
+def test_hints_are_delivered_and_forgotten(nodes: Nodes, map: StoreMap, is_cache: bool) -> None:
+    map = replace(map, write=1, read=1) if is_cache else map
     kept = [(place(map, f"k{number}"), Record(WriteStamp(0, nodes.now_ms() * 1000, 1), b"x")) for number in range(5)]
     old = Record(WriteStamp(0, (nodes.now_ms() - GRACE_MS) * 1000, 1), b"may have been deleted since")
     nodes.do("a", StoreHints(map.origin, "c", [*kept, (place(map, "old"), old)]))
-    done = nodes.run(deliver_page(map, "a", "c", 0))
+    if not is_cache:
+        nodes.do("b", WriteRecords(map.origin, kept))
+    sources = dict.fromkeys(range(map.partitions), ("a", "b"))
+    job = CopyJob(map, sources, dict.fromkeys(sources, ("c",)), MemoryAccess(nodes, map))
+    done = nodes.run(deliver_page(job, "a", "c", 0))
     assert (done.sent, nodes.holders(map, "old")) == (5, {})
     assert all(nodes.record("c", map, f"k{number}").value == b"x" for number in range(5))
-    assert nodes.run(deliver_page(map, "a", "c", 0)).seen == 0
+    assert nodes.run(deliver_page(job, "a", "c", 0)).seen == 0
 
 
 def test_hints_for_a_node_that_left_are_forgotten(nodes: Nodes, map: StoreMap) -> None:
     nodes.do("a", StoreHints(map.origin, "gone", [(place(map, "k"), Record(WriteStamp(0, 3, 1), b"x"))]))
-    assert nodes.run(deliver_page(map, "a", "gone", 0)).sent == 0
-    assert nodes.run(deliver_page(map, "a", "gone", 0)).seen == 0
+    job = CopyJob(map, {}, {}, MemoryAccess(nodes, map))
+    assert nodes.run(deliver_page(job, "a", "gone", 0)).sent == 0
+    assert nodes.run(deliver_page(job, "a", "gone", 0)).seen == 0
 
 
 def test_clearing_drops_what_is_not_kept_and_nothing_else(nodes: Nodes, map: StoreMap) -> None:

@@ -15,7 +15,8 @@ from holdfast._transport.redis.target import target_at
 from holdfast.errors import Misuse
 from holdfast.store.data import marker as markers
 from holdfast.store.data.beat import NodeBeat
-from holdfast.store.data.record import HELD_MS, MOST, NONE, Record, RecordKey, WriteStamp
+from holdfast.store.data.floor import NodeFloor
+from holdfast.store.data.record import MOST, NONE, Record, RecordKey, WriteStamp
 from holdfast.store.data.requests import (
     UNKNOWN_NODE,
     ChangeState,
@@ -29,7 +30,9 @@ from holdfast.store.data.requests import (
     NodeRequest,
     ProbeNode,
     ProbeReply,
+    PurgeRecords,
     RaiseFence,
+    RaiseFloor,
     ReadHints,
     ReadRecords,
     RecordsReply,
@@ -48,7 +51,7 @@ from holdfast.store.node.packing import pack
 pytestmark = pytest.mark.live
 
 NAME = "shop [a]*?\\"
-STEPS = 2000
+STEPS = 3000
 HOUR_MS = 3_600_000
 
 
@@ -129,16 +132,29 @@ class Orders:
     def life(self) -> str:
         return self.random.choice(("one", "two"))
 
-    def any(self) -> NodeRequest:
+    def any(self, reference: StoreNode) -> NodeRequest:
         pick, origin = self.random.choice, self.origin()
-        match self.random.randrange(19):
+        present = reference.do(ProbeNode(origin)).floor
+        generation = max(0, present.least + pick((-1, 0, 0, 0, 1, 3)))
+        match self.random.randrange(23):
+            case 19 | 20:
+                raised = NodeFloor(generation, generation + pick((0, 1)), pick(({}, {"ü y": 9, "x": 10})))
+                return RaiseFloor(origin, self.life(), pick((present, present, raised)), raised)
+            case 21 | 22:
+                heads = getattr(reference.do(ReadRecords(self.keys)), "records", [self.record()] * 3)
+                seen = [pick((head, head, head._replace(fence=self.stamp()), self.record())) for head in heads]
+                return PurgeRecords(
+                    origin,
+                    present.generation - pick((0, 0, 0, 1)),
+                    [(k, at.stamp, at.highest) for k, at in zip(self.keys, seen, strict=True)],
+                )
             case 18:
                 beat = NodeBeat(pick((0, 9, 10, 1_800_000_000_000)), pick(("", "one")), pick(("", "run1")))
                 return KeepBeats(origin, {pick(("x", "ü y")): beat}, pick((0, 0, 10)))
             case 0 | 1 | 2 | 3:
-                return WriteRecords(origin, self.some())
+                return WriteRecords(origin, self.some(), generation=generation)
             case 4 | 5 | 6:
-                return RaiseFence(origin, pick(self.keys), self.stamp())
+                return RaiseFence(origin, pick(self.keys), self.stamp(), generation)
             case 7 | 8:
                 return ReadRecords(self.keys, heads=self.random.random() < 0.5)
             case 9:
@@ -149,7 +165,7 @@ class Orders:
                 return ChangeState(
                     origin,
                     self.life(),
-                    pick((markers.BEHIND, markers.EMPTY)),
+                    pick((markers.BEHIND, markers.EMPTY, markers.SERVING)),
                     pick(("", "one", "two")),
                     pick((None, 0)),
                 )
@@ -158,13 +174,13 @@ class Orders:
             case 13:
                 return DropHints(pick(("x", "ü y")), self.stamped())
             case 14:
-                return DropRecords(origin, self.stamped(), pick(("", "", self.life())), pick((False, True)))
+                return DropRecords(origin, self.stamped(), pick(("", "", self.life())))
             case 15:
                 return TakeTurn(pick(self.keys), pick((1, 2, 3)), HOUR_MS, HOUR_MS)
             case 16:
                 return EndTurn(pick(self.keys), pick((1, 2, 3)))
             case _:
-                return SumRecords(0, 100)
+                return SumRecords(0, 100, pick((False, False, True)))
 
 
 def without_times(answer: Any) -> Any:
@@ -175,8 +191,6 @@ def without_times(answer: Any) -> Any:
             return answer._replace(now_ms=0, up_ms=None, marker=without_times(answer.marker))
         case RecordsReply():
             return answer._replace(marker=without_times(answer.marker))
-        case FenceReply():
-            return answer._replace(compared_ms=0)
         case bytes():
             return markers.unpack(answer)._replace(compared_ms=0)
         case _:
@@ -204,7 +218,7 @@ def test_a_node_in_memory_answers_as_the_scripts_do(node: RedisNode) -> None:
     orders, reference = Orders(Random(8)), StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
     met: set[str] = set()
     for step in range(STEPS):
-        order = orders.any()
+        order = orders.any(reference)
         if step % 200 == 0:
             node.run = reference.run_id = f"run{step}"  # a restart
         if step % 400 == 0:
@@ -222,9 +236,10 @@ def test_a_node_in_memory_answers_as_the_scripts_do(node: RedisNode) -> None:
             case _:
                 pass
         if step % 50 == 0:
-            for walk in (ScanRecords(0, 2), ScanRecords(0, 2, heads=False), SumRecords(0, 2), ReadHints("x", 0, 2)):
+            scans = ScanRecords(0, 2), ScanRecords(0, 2, heads=False), ScanRecords(0, 2, ended_ms=now_ms() - HOUR_MS)
+            for walk in (*scans, SumRecords(0, 2), ReadHints("x", 0, 2)):
                 assert all_of(node, walk) == all_of(reference, walk), f"step {step}"
-    assert met == {"unknown", "foreign", "later", "kept", "newer", "fenced", "promise kept", "promise fenced"}
+    assert met == {"unknown", "foreign", "later", "floor", "kept", "newer", "fenced", "promise kept", "promise fenced"}
 
 
 def test_single_values_are_written_by_the_same_rules_as_others(node: RedisNode) -> None:
@@ -233,16 +248,16 @@ def test_single_values_are_written_by_the_same_rules_as_others(node: RedisNode) 
     origin, pick = RequestOrigin("mine", 1), orders.random.choice
     for one in (node, reference):
         one.do(JoinStore(origin, markers.SERVING, "one"))
+        one.do(RaiseFloor(origin, "one", NodeFloor(0, 1), NodeFloor(10, 10)))
     for step in range(600):
         key = RecordKey(1, b"%d" % (step // 4))
         stamp, fence = (WriteStamp(pick((0, 0, 1)), pick((1, 2, 3)), pick((1, 2))) for _ in range(2))
-        write = WriteRecords(origin, [(key, orders.record()._replace(stamp=stamp, fence=pick((NONE, NONE, fence))))])
+        written = orders.record()._replace(stamp=stamp, fence=pick((NONE, NONE, fence)))
+        write = WriteRecords(origin, [(key, written)], generation=pick((9, 10, 10, 11)))
         assert node.do(write) == reference.do(write), f"step {step}: {write}"
         (record,) = node.do(ReadRecords([key])).records
         assert [record] == reference.do(ReadRecords([key])).records, f"step {step}: {write}"
-        kept_until_ms = record.kept_until_ms(now_ms(), now_ms())
-        left_ms = node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:".encode() + key.key)
-        assert abs(now_ms() + left_ms - kept_until_ms) < HOUR_MS / 6 if kept_until_ms else left_ms == -1
+        assert node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:".encode() + key.key) < 0, "time alone purges nothing"
 
 
 def test_a_plain_write_of_one_value_takes_the_short_cut(node: RedisNode) -> None:
@@ -265,65 +280,42 @@ def test_a_probe_tells_the_uptime_of_an_empty_server_and_the_process_of_a_synced
     assert f"run_id:{joined.process}\r\n".encode() in node.raw(b"INFO", b"server")
 
 
-def test_what_was_deleted_is_kept_for_an_hour_however_wrong_a_clients_clock_and_a_live_value_for_ever(
-    node: RedisNode,
+@pytest.mark.parametrize("behind_ms", [0, 5 * HOUR_MS])
+def test_a_cache_keeps_a_tombstone_for_an_hour_however_wrong_a_clients_clock(node: RedisNode, behind_ms: int) -> None:
+    origin, key, stored = RequestOrigin("mine", 1), RecordKey(2, b"k"), f"holdfast:store:{NAME}:0002:k".encode()
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    sent_ms = now_ms() - behind_ms
+    node.do(WriteRecords(origin, [(key, Record(WriteStamp(0, 1, 1), None, sent_ms))], True, sent_ms))
+    assert HOUR_MS - 60_000 < node.raw(b"PTTL", stored) <= HOUR_MS
+    node.do(WriteRecords(origin, [(key, Record(WriteStamp(0, 2, 1), b"again"))], True, sent_ms))
+    assert node.raw(b"PTTL", stored) == -1, "a value that is written again does not go with the old one"
+
+
+@pytest.mark.parametrize("is_cache", [False, True])
+def test_a_comparison_ends_the_long_lifetime_that_an_earlier_release_gave_a_tombstone(
+    node: RedisNode, is_cache: bool
 ) -> None:
-    origin, live, gone = RequestOrigin("mine", 1), RecordKey(1, b"live"), RecordKey(2, b"gone")
+    origin, stored = RequestOrigin("mine", 1), f"holdfast:store:{NAME}:0001:k".encode()
     node.do(JoinStore(origin, markers.SERVING, "one"))
-    for deleted_at_ms in (now_ms(), now_ms() - 5 * HOUR_MS, 1):
-        node.raw(b"FLUSHALL")
-        node.do(JoinStore(origin, markers.SERVING, "one"))
-        node.do(
-            WriteRecords(
-                origin,
-                [(live, Record(WriteStamp(0, 1, 1), b"v")), (gone, Record(WriteStamp(0, 1, 1), None, deleted_at_ms))],
-            )
-        )
-        prefix = f"holdfast:store:{NAME}:".encode()
-        assert node.raw(b"PTTL", prefix + b"0001:live") == -1
-        assert HOUR_MS - 60_000 < node.raw(b"PTTL", prefix + b"0002:gone") - HELD_MS <= HOUR_MS
-    assert list(all_of(node, ScanRecords(0, 100))) == [live], "nobody is told of what is so old"
-    for renews in (False, True):
-        node.raw(b"PEXPIRE", prefix + b"0002:gone", b"600000")
-        node.do(SumRecords(0, 100, renews))
-        assert (node.raw(b"PTTL", prefix + b"0002:gone") > 600_000, node.raw(b"PTTL", prefix + b"0001:live")) == (
-            renews,
-            -1,
-        )
-    node.do(WriteRecords(origin, [(gone, Record(WriteStamp(0, 2, 1), b"again"))]))
-    assert node.raw(b"PTTL", prefix + b"0002:gone") == -1, "a value that is written again does not go with the old one"
+    node.raw(b"SET", stored, Record(WriteStamp(0, 1, 1), None, now_ms() - 2 * HOUR_MS).pack(), b"EX", b"2000000")
+    assert bool(all_of(node, SumRecords(0, 100, is_cache))) != is_cache
+    assert node.raw(b"PTTL", stored) == (-2 if is_cache else -1)
 
 
-@pytest.mark.parametrize("by", ["repair", "full node"])
-def test_a_tombstone_is_purged_after_its_grace_only_by_a_repair_or_a_full_node(node: RedisNode, by: str) -> None:
-    origin, prefix = RequestOrigin("mine", 1), f"holdfast:store:{NAME}:0001:".encode()
+def test_a_full_node_takes_part_in_a_purge(node: RedisNode) -> None:
+    origin, key, stamp = RequestOrigin("mine", 1), RecordKey(1, b"k"), WriteStamp(7, 1, 1)
     node.do(JoinStore(origin, markers.SERVING, "one"))
-    ended_ms, stamp = now_ms() - 2 * HOUR_MS, WriteStamp(0, 1, 1)
-    keys = [RecordKey(1, key) for key in (b"due", b"late copy", b"live")]
-    written = [Record(stamp, None, ended_ms), Record(stamp, None, ended_ms), Record(stamp, b"v")]
-    node.do(WriteRecords(origin, list(zip(keys, written, strict=True))))
-    node.raw(b"PEXPIRE", prefix + b"due", b"%d" % (HELD_MS - HOUR_MS))
-    node.do(ProbeNode(origin))
-    node.do(SumRecords(0, 100, purges_before_ms=ended_ms))
-    assert node.do(ReadRecords(keys)).records == written
-    if by == "repair":
-        node.do(SumRecords(0, 100, purges_before_ms=ended_ms + 1))
-    else:
-        node.raw(b"CONFIG", b"SET", b"maxmemory", b"1")
-        try:
-            node.do(ProbeNode(origin))
-            assert node.raw(b"EXISTS", f"holdfast:store:{NAME}:swept".encode())
-        finally:
-            node.raw(b"CONFIG", b"SET", b"maxmemory", b"0")
-    assert node.do(ReadRecords(keys)).records == [Record(NONE, None), *written[1:]]
-
-
-def test_a_node_that_nobody_repairs_keeps_a_tombstone_only_for_the_grace(node: RedisNode) -> None:
-    origin = RequestOrigin("mine", 1)
-    node.do(JoinStore(origin, markers.SERVING, "one"))
-    node.do(ChangeState(origin, "one", markers.SERVING, age_ms=HOUR_MS))
-    node.do(WriteRecords(origin, [(RecordKey(1, b"k"), Record(WriteStamp(0, 1, 1), None, now_ms()))]))
-    assert 0 < node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:k".encode()) <= HOUR_MS
+    node.do(WriteRecords(origin, [(key, Record(stamp, bytes(1000), now_ms() - 2 * HOUR_MS))]))
+    node.raw(b"CONFIG", b"SET", b"maxmemory", b"1")
+    try:
+        assert node.do(TakeTurn(key, 1, HOUR_MS, 0)) == 0
+        assert node.do(RaiseFloor(origin, "one", NodeFloor(0, 1), NodeFloor(2, 2))) is True
+        for seen, left in ((stamp, Record(NONE, None, 0, stamp)), (NONE, Record(NONE, None))):
+            assert node.do(PurgeRecords(origin, 2, [(key, seen, stamp)])) == 1
+            assert node.do(ReadRecords([key]))[1:] == ([left], NodeFloor(2, 2))
+    finally:
+        node.raw(b"CONFIG", b"SET", b"maxmemory", b"0")
+    assert not node.raw(b"EXISTS", *(f"holdfast:store:{NAME}:{one}".encode() for one in ("0001:k", "expiring")))
 
 
 def test_a_full_node_frees_expired_values_and_keeps_their_tombstones(node: RedisNode) -> None:
@@ -349,7 +341,7 @@ def test_a_full_node_frees_expired_values_and_keeps_their_tombstones(node: Redis
         node.raw(b"CONFIG", b"SET", b"maxmemory", b"0")
     freed = [ended._replace(value=None), fenced._replace(value=None)]
     assert node.do(ReadRecords(keys)).records == [*freed, renewed, lasting]
-    assert node.raw(b"PTTL", prefix + b"0001:0") > HOUR_MS / 2
+    assert node.raw(b"PTTL", prefix + b"0001:0") == -1
     node.do(WriteRecords(origin, [(keys[2], Record(later._replace(token=1), None, now_ms()))]))
     assert not node.raw(b"EXISTS", prefix + b"expiring")
 
@@ -382,11 +374,11 @@ def test_a_cache_keeps_an_expired_key_only_while_the_value_that_it_replaced_coul
     assert abs(node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:k".encode()) - kept_ms) < 30_000
 
 
-def test_a_renewal_of_tombstones_leaves_the_short_lived_values_of_a_cache_alone(node: RedisNode) -> None:
+def test_a_comparison_leaves_the_short_lived_values_of_a_cache_alone(node: RedisNode) -> None:
     origin, record = RequestOrigin("mine", 1), Record(WriteStamp(0, now_ms() * 1000, 1), b"v", now_ms() + 60_000)
     node.do(JoinStore(origin, markers.SERVING, "one"))
     node.do(WriteRecords(origin, [(RecordKey(1, b"k"), record)], is_cache=True))
-    all_of(node, SumRecords(0, 100, renews=True))
+    all_of(node, SumRecords(0, 100, is_cache=True))
     assert node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:k".encode()) < 90_000
 
 

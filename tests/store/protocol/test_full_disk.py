@@ -99,7 +99,7 @@ def test_a_node_that_cannot_get_what_it_missed_is_not_read_between_two_checks() 
 def test_a_value_deleted_while_a_node_refused_writes_for_hours_stays_deleted(
     names: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The other nodes have purged the tombstone and the hint by then."""
+    """The other nodes of a cache have dropped the tombstone and the hint by then."""
     numbers = {} if names == "abc" else {"replicas": 2, "write": 1, "read": 1}
     nodes, map = Nodes(names), StoreMap.static({name: f"redis://{name}" for name in names}, partitions=1, **numbers)
     serving(nodes, map)
@@ -121,4 +121,4 @@ def test_a_value_deleted_while_a_node_refused_writes_for_hours_stays_deleted(
     goes_on(60, 1)
     assert nodes.holders(map, "k") == {}
     assert nodes.state("a") == SERVING
-    assert sum("out of touch" in record.getMessage() for record in caplog.records) == 1
+    assert sum("out of touch" in record.getMessage() for record in caplog.records) == (not map.strict)

@@ -235,7 +235,7 @@ def test_nothing_is_sent_to_a_node_that_would_refuse_it(nodes: Nodes, map: Store
     rounds(maintainer, lambda: nodes.record("a", map, key).value == b"new" and nodes.state("a") == SERVING)
 
 
-def test_a_node_that_took_no_writes_for_too_long_is_not_read_at_all(nodes: Nodes, map: StoreMap) -> None:
+def test_a_caches_node_that_took_no_writes_for_too_long_is_not_read_at_all(nodes: Nodes, map: StoreMap) -> None:
     """Others may have forgotten what was deleted since, and it cannot even be told to begin anew."""
 
     class Slow(MemoryAccess):
@@ -252,8 +252,8 @@ def test_a_node_that_took_no_writes_for_too_long_is_not_read_at_all(nodes: Nodes
 
     nodes.before = goes_on
     drive(maintainer.run())
-    assert list(access.health.barred) == ["a"]
-    assert "node a was out of touch for too long" in str(access.health.barred["a"])
+    assert list(access.health.barred) == ([] if map.strict else ["a"])
+    assert all("node a was out of touch for too long" in str(why) for why in access.health.barred.values())
     assert nodes.now_s - began > GRACE_MS / 2000
 
 

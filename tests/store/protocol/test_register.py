@@ -172,32 +172,6 @@ def test_a_node_of_another_store_is_refused_by_name() -> None:
         stranger.run(stranger.registers.set(WriteItem(K, b"v"), stranger.until()))
 
 
-def test_votes_that_are_old_do_not_count_together_with_new_ones() -> None:
-    """In between a node may have lost its memory, and been filled without what it acknowledged."""
-    nodes = Nodes()
-    client = nodes.client()
-    names = nodes.map.sets(nodes.map.partition(K))[0]
-    client.run(client.registers.set(WriteItem(K, b"old"), client.until()))
-    lost = False
-
-    def later(name: str, order: NodeRequest) -> None:
-        """The client is paused between the first vote and the second one."""
-        nonlocal lost
-        if isinstance(order, WriteRecords) and name == names[1] and not lost:
-            lost = True
-            nodes.deaf.add(names[2])
-            nodes.now_s += markers.VOTES_HOLD_S + 1.5
-            filled = stands(nodes, names[1])
-            nodes.forget(names[0])
-            nodes.enroll(names[0], markers.EMPTY)
-            plant(nodes, names[0], filled)
-            nodes.turn(names[0], markers.SERVING)
-
-    nodes.before = later
-    client.run(client.registers.set(WriteItem(K, b"new"), client.until(10.0)))
-    assert sum(stands(nodes, name).value == b"new" for name in names) >= 2
-
-
 # -- many keys
 
 
@@ -283,16 +257,14 @@ def test_a_read_under_a_token_never_gives_a_concurrent_write_the_version_of_the_
     assert not other.run(other.registers.cas(WriteItem(K, b"lost update"), old, other.until()))[0]
 
 
-@pytest.mark.parametrize(("write", "read", "rounds"), [(2, 3, 1), (2, 2, 1), (3, 1, 2)])
-def test_a_holder_reads_its_own_value_in_one_round_if_that_shows_a_write_quorum(
-    write: int, read: int, rounds: int
-) -> None:
+@pytest.mark.parametrize(("write", "read"), [(2, 3), (2, 2), (3, 1)])
+def test_a_holder_reads_its_own_value_in_one_round_from_a_write_quorum(write: int, read: int) -> None:
     nodes = Nodes(write=write, read=read)
     client = nodes.client()
     stamp = client.run(client.registers.put(WriteItem(K, b"v"), 5, client.until()))
-    nodes.rounds = 0
+    nodes.rounds, nodes.asked = 0, []
     assert client.run(client.registers.get_fenced(K, 5, client.until()))[:2] == (stamp, b"v")
-    assert nodes.rounds == rounds
+    assert (nodes.rounds, len(nodes.asked)) == (1, max(write, read))
 
 
 def test_what_a_holder_has_read_under_its_token_stays_although_only_one_node_had_it() -> None:

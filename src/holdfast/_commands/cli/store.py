@@ -146,16 +146,21 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
 @click.argument("name")
 @static_nodes
 @click.option("--json", "as_json", is_flag=True, help="Print the status as JSON.")
+@click.option("--metrics", is_flag=True, help="Print gauges for each node in the text format of Prometheus.")
 @looking_options
-def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool) -> None:
+def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool, metrics: bool) -> None:
     """Show the state of each node of a store. While nodes are being added or removed, also show the
     progress of moving the data.
 
     The exit code is 1 if a node has a problem.
     """
+    if as_json and metrics:
+        raise click.UsageError("give either --json or --metrics")
     found = StoreAdmin(client, name, map=map).status()
     if as_json:
         click.echo(json.dumps(found.to_dict()))
+    elif metrics:
+        _show_metrics(found)
     else:
         _show_status(found)
     sys.exit(0 if found.well else 1)
@@ -169,27 +174,37 @@ def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool
     is_flag=True,
     help=(
         "Put nodes that have lost their data back into service, even if no other node has a copy to restore it "
-        "from. That data is then gone for good. Nodes that were away for long count again too, so deleted keys may "
-        "return."
+        "from. That data is then gone for good. Deleted keys may return."
     ),
 )
+@click.option(
+    "--without",
+    metavar="NODE",
+    multiple=True,
+    help="Purge deleted and expired keys although this node is away. If any are due, it must then be filled anew.",
+)
 @engine_options
-def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: bool) -> None:
+def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: bool, without: tuple[str, ...]) -> None:
     """Compare all copies of a store's data, and update those that are out of date.
 
     Long-running clients do this by themselves every few minutes. If you have only short-lived clients, run this command
-    twice an hour. Otherwise a node that missed a deletion may bring the deleted value back.
+    regularly: it also frees the memory of deleted and expired keys.
 
     The exit code is 1 if a node was skipped because it is not in service, or is still behind.
     """
     admin = StoreAdmin(client, name, map=map)
     if accept_loss:
         say("the data that the nodes have now is accepted: writes may be lost, and deleted keys may return")
-    differed = admin.repair(accept_lost=accept_loss)
-    say(f"repaired {differed} partitions whose copies differed" if differed else "all copies were equal")
+    differed = admin.repair(accept_lost=accept_loss, without=without)
+    nodes = [node for node in admin.status().nodes if node.name not in without]
+    equal = (
+        "all copies were equal" if all(node.state == "serving" for node in nodes) else "the compared copies were equal"
+    )
+    say(f"repaired {differed} partitions whose copies differed" if differed else equal)
+    if without:
+        say(f"the keys that were due are purged, without waiting for {', '.join(without)}")
     if accept_loss:
         say("if a node had missed deletions, those deleted keys may have returned: delete them again")
-    nodes = admin.status().nodes
     behind = [node.name for node in nodes if node.state == "behind"]
     left = [f"{node.name} ({node.state})" for node in nodes if node.state not in ("serving", "behind")]
     if left:
@@ -281,6 +296,16 @@ def _as_text(progress: ChangeProgress) -> str:
     return f"{progress.done:,} of {progress.of:,} partitions, {progress.copies:,} copies ({size})"
 
 
+def _show_metrics(found: StoreStatus) -> None:
+    serving = [node.name for node in found.nodes if node.state == "serving"]
+    waited_for = found.map.servers if found.purging and found.map.moving else found.holding_up
+    for metric, names in ("holdfast_store_node_serving", serving), ("holdfast_store_node_holds_up_purging", waited_for):
+        click.echo(f"# TYPE {metric} gauge")
+        for node in found.nodes:
+            store, name = (json.dumps(text, ensure_ascii=False) for text in (found.map.name, node.name))
+            click.echo(f"{metric}{{store={store},node={name}}} {int(node.name in names)}")
+
+
 def _show_status(found: StoreStatus) -> None:
     from .tables import plain_table
 
@@ -304,10 +329,12 @@ def _show_status(found: StoreStatus) -> None:
         )
         show_text(
             printable(
-                f"{lost}; to accept the loss and go on with the remaining data, run "
+                f"{lost}; start any that are down, or to accept the loss and go on with the remaining data, run "
                 f"{map.command('repair', '--accept-loss')}"
             )
         )
+    if found.purging:
+        show_text(printable(found.purging))
     show_text(found.promise)
     if map.moving:
         show_text(f"a change is under way: {_as_text(found.progress) if found.progress else 'it has just begun'}")

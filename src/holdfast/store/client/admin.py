@@ -25,6 +25,7 @@ from ..maintenance.maintainer import StoreMaintainer
 from ..maintenance.map_cell import BEGUN, ChangeProgress, MapCell
 from ..maintenance.mover import DataMover
 from ..maintenance.node_states import accept_loss, distrust
+from ..maintenance.purging import check_without
 from ..maintenance.readiness import Readiness
 from ..maintenance.status import NodeStatus as NodeStatus
 from ..maintenance.status import StoreStatus as StoreStatus
@@ -281,14 +282,19 @@ class StoreAdmin:
             drive(maintainer.probe())
         return status_of(maintainer, map, self._progress() if map.moving else None)
 
-    def repair(self, *, accept_lost: bool = False) -> int:
+    def repair(self, *, accept_lost: bool = False, without: Iterable[str] = ()) -> int:
         """Compare the replicas, and copy missing data to the nodes that lack it. Return how many partitions differed.
 
         A node that has lost its data stays out of service while too few others are available to restore it.
-        ``accept_lost=True`` puts it back into service anyway, at the risk of losing acknowledged writes. A node that
-        was away for too long counts again too, so deleted keys may return.
+        ``accept_lost=True`` puts it back into service anyway, at the risk of losing acknowledged writes, and of
+        bringing back deleted keys.
+
+        Keys that were deleted or expired over an hour ago are purged, unless one of their nodes is away. The nodes in
+        ``without`` are not waited for. They then have no vote until the others have filled them anew.
         """
-        map = self.map
+        map, without = self.map, [without] if isinstance(without, str) else list(without)
+        if without:
+            check_without(map, without)
         with self._connect(map) as access:
             maintainer = StoreMaintainer(access, founds=False)
             drive(maintainer.round())
@@ -296,7 +302,7 @@ class StoreAdmin:
             if accept_lost:
                 drive(accept_loss(access))
                 drive(maintainer.probe())
-            return drive(maintainer.repair())
+            return drive(maintainer.repair(without=without))
 
     @contextmanager
     def _open_cell(self) -> Generator[MapCell]:

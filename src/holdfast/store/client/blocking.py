@@ -289,8 +289,7 @@ class ShardedStore(StoreBase):
     def clear(self) -> None:
         """Delete all keys of the store that exist when this call begins.
 
-        If a node's memory is nearly full and all nodes answer, this takes three seconds longer, and purges the
-        tombstones too.
+        If a node's memory is nearly full, this takes some seconds longer, and purges the tombstones too.
         """
         running = self._open_for_scan()
         drive(bulk.delete_all(running))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple, Protocol, TypeGuard
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable, shown
@@ -11,9 +12,9 @@ from ..data import validation
 from ..data.cache import ValueCache
 from ..data.requests import ScanRecords, ScanReply
 from ..maintenance.access import StoreAccess
+from ..maintenance.purging import make_room
 from ..maintenance.repair import FIRST_VALUES, next_count
-from ..maintenance.room import make_room
-from ..maintenance.sending import checked
+from ..maintenance.sending import MapOutdated, checked
 from ..protocol.copies import KEPT, SAME, WRITTEN, CopyRules
 from ..protocol.register import RegisterProtocol, WriteItem
 from .node_time import NodeTime
@@ -117,7 +118,8 @@ async def delete_all(store: BulkAccess) -> None:
         raise silent[0]
     if store.cache is not None:
         store.cache.clear()
-    await make_room(store)
+    with suppress(Unavailable, MapOutdated):  # the keys are deleted, and a later repair purges them
+        await make_room(store)
 
 
 class Export:

@@ -8,12 +8,12 @@ from dataclasses import replace
 from ...doctor.findings import Finding, fine, note, risky, unsafe
 from ..maintenance.status import NodeStatus, StoreStatus
 
-EVICTION, NODES, PERSISTENCE = "store eviction", "store nodes", "store persistence"
+EVICTION, NODES, PERSISTENCE, PURGING = "store eviction", "store nodes", "store persistence", "store purging"
 
 
 def judge(status: StoreStatus) -> list[Finding]:
     """Return the findings about the nodes' settings and states."""
-    found = [*_eviction(status), *_nodes(status), *_persistence(status)]
+    found = [*_eviction(status), *_nodes(status), *_persistence(status), *_purging(status)]
     return [replace(finding, what=f"{finding.what} (store {status.map.name})") for finding in found]
 
 
@@ -79,6 +79,14 @@ def _persistence(status: StoreStatus) -> list[Finding]:
         ),
     )
     return [_of(forgetful, finding)]
+
+
+def _purging(status: StoreStatus) -> list[Finding]:
+    if not status.purging:
+        return []
+    what = f"purging waits for {', '.join(status.holding_up) or 'a change of nodes'}"
+    finding = risky(PURGING, what, "deleted and expired keys can fill the memory of the nodes", status.purging)
+    return [replace(finding, where=status.holding_up)]
 
 
 def _of(nodes: Sequence[NodeStatus], finding: Finding) -> Finding:

@@ -18,18 +18,15 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
-from ..data.ages import away_too_long
-from ..data.leftovers import may_have_leftovers
+from ..data.floor import NodeFloor, merged, missed_purge
 from ..data.record import Record, RecordKey, newest_of
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
-from ..maintenance.probing import PROBE_WITHIN_S
 from ..maintenance.sending import NoAnswer, checked, send_all
-from ..protocol.background import StoreClient, begin_run
+from ..protocol.background import StoreClient
 
 PAGE = 500
 """About how many keys one request reads. Redis needs about a millisecond for them."""
@@ -50,7 +47,7 @@ class KeyScan:
         # The nodes still to scan, each with the partitions to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        self._witnesses: dict[str, int] = {}  # as in `QuorumTally`, for the present page
+        self._floors: dict[str, NodeFloor] = {}  # of the nodes that have answered
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -61,7 +58,6 @@ class KeyScan:
     def next_page(self) -> Operation[KeyPage]:
         """Fetch the next page, which may be empty. Raise `Unavailable` if keys could be missed."""
         name, partitions = self._reads[0]
-        self._witnesses.clear()
         try:
             page = yield from self._read(name)
             found = {
@@ -70,8 +66,6 @@ class KeyScan:
                 if key.partition in partitions and key.key.startswith(self._prefix) and key not in self._decided
             }
             later = yield from self._found_later(found)
-            yield from self._check_ages()
-            yield from self._drop_leftovers(found)
         except NodeFailed as error:
             return KeyPage([], self._fail(error))
         if self._context.map is not self._map:
@@ -166,24 +160,6 @@ class KeyScan:
                 later.setdefault(key, []).append(head)
         return later
 
-    def _check_ages(self) -> Operation[None]:
-        """Raise `NodeFailed` if a node that answered for this page was away for too long."""
-        ages = self._context.health.ages
-        outdated = yield from ages.outdated_among(ages.suspects(self._witnesses), self._map, PROBE_WITHIN_S)
-        if outdated:
-            raise NodeFailed(min(outdated), str(away_too_long(min(outdated))))
-
-    def _drop_leftovers(self, found: dict[RecordKey, Record]) -> Operation[None]:
-        """Remove the keys that a quorum does not confirm, if the page's node may have leftovers."""
-        now_ms = self._context.now_ms()
-        keys = [key for key, head in found.items() if head.value_at(now_ms) is not None]
-        if keys and may_have_leftovers(self._map, self._witnesses.values(), now_ms):
-            with suppress(Unavailable):
-                read = yield from begin_run(self._context, self._map).read(keys, heads=True)
-                for key, heads in zip(keys, read, strict=True):
-                    if newest_of(heads.values()).value_at(now_ms) is None:
-                        del found[key]
-
     def _replies(self, name: str, answer: Any) -> Sequence[Any]:
         try:
             return checked(name, answer)
@@ -199,7 +175,13 @@ class KeyScan:
                 f"cannot list the keys of this store, because the server of node {name} "
                 f"{markers.belongs_elsewhere(marker.store)}"
             )
-        self._witnesses[name] = marker.compared_ms
+        if not self._map.strict and self._context.health.lags(name, marker.compared_ms):
+            raise NodeFailed(name, f"node {name} was out of touch for too long")
+        self._floors[name] = reply.floor
+        known = merged(self._floors.values())
+        for other in [other for other, floor in self._floors.items() if known.excludes(other, floor)]:
+            del self._floors[other]
+            raise NodeFailed(other, missed_purge(other))
         return marker.epoch
 
 

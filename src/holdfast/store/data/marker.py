@@ -15,19 +15,12 @@ BEHIND = "behind"
 """The state of a node that has its data, but missed writes. Its acknowledgements count. Until it has been repaired, it
 is read only if other nodes do not answer."""
 EMPTY = "empty"
-"""The state of a node that lost its data, or whose data is too old. It receives writes, but has no vote until it has
+"""The state of a node that lost its data, or has missed a purge. It receives writes, but has no vote until it has
 been filled.
 """
 
-VOTES_HOLD_S = 2.0
-"""How long a reply counts towards a quorum, from when the request was sent. A node may lose its data right after it
-replies, so its vote must not be combined with much later ones.
-"""
-
 SETTLE_S = 3.0
-"""How long to wait before a node is filled. A write that it acknowledged just before the loss may not have reached the
-other nodes yet, and an early fill would miss it.
-"""
+"""How long clients get to notice a change on the nodes, or to finish their operations, before maintenance goes on."""
 
 
 class NodeMarker(NamedTuple):
@@ -74,7 +67,7 @@ NEW = "first"
 RETURNED = "back"
 """The node has come back without some or all of its data."""
 STALE = "stale"
-"""The node was away for too long. Its data is discarded, or keys whose tombstones were purged would come back."""
+"""The node's records are being discarded, since they may have values whose tombstones were purged."""
 
 
 def new_incarnation(node: str, began_as: str, random_id: str) -> str:

@@ -5,13 +5,11 @@ The Redis scripts in `node` follow the same rules and read the same bytes.
 Every write has a `WriteStamp`, and the highest one wins. Its three numbers are compared in this order:
 
 - The token of the writer's lock. A writer without a lock reuses the highest token that it has seen for the key.
-- A counter. It is at least the nodes' time in microseconds, so it also rises after the key's record was purged.
+- A counter. It is above that of the record that the writer has read, and at least the nodes' time in microseconds.
 - A writer ID, which breaks ties.
 
-There is one exception, `outlives`, since a writer cannot know the token of a record that its nodes have purged.
-
-A node refuses writes below a record's fence, which `cas` and reads with a token raise. The fence is never removed, so a
-refused write is refused again when it is retried. Without the fence, the retry would only find a newer value. The
+A node refuses writes below a record's fence, which `cas` and reads with a token raise. The fence outlasts later writes,
+so a refused write is refused again when it is retried. Without the fence, the retry would only find a newer value. The
 client would wrongly conclude that its write had succeeded and then been overwritten.
 """
 
@@ -36,12 +34,7 @@ HEAD_BYTES = _HEAD.size + _FENCE.size
 """Reading this much of a record gives all fields except the value."""
 
 GRACE_MS = 3_600_000
-"""How long nodes keep tombstones and expired records, so that every replica can learn of a deletion."""
-
-HELD_MS = 30 * 24 * 3_600_000
-"""For how long after its grace a tombstone waits for a repair to purge it. Time alone must not purge it, since hours in
-which the nodes are off or idle bring the deletion to no node that missed it.
-"""
+"""How long a key without a value remembers its token. In a cache, it is also how long its tombstone stays."""
 
 FREED_AFTER_MS = 1000
 """How long an expired value stays whole, since the clients' estimates of the nodes' time differ a little."""
@@ -113,16 +106,11 @@ class Record(NamedTuple):
         """Return a copy with empty bytes for the value. A tombstone stays one."""
         return self if self.value is None else self._replace(value=b"")
 
-    def kept_until_ms(self, now_ms: int, compared_ms: int) -> int:
-        """Return when a node that was last compared at ``compared_ms`` drops this record by itself (0 for never).
-
-        A node that nobody repairs does not wait for a repair, or it would fill up with tombstones.
-        """
-        # The grace never starts in the past, because `expires_ms` may come from a client whose clock is behind.
+    def cached_until_ms(self, now_ms: int, sent_ms: int) -> int:
+        """Return when the node of a cache drops this record by itself (0 for never)."""
         if not self.expires_ms and self.value is not None:
             return 0
-        is_held = self.expires_ms > 0 and now_ms - compared_ms <= GRACE_MS // 2
-        return max(self.expires_ms, now_ms) + GRACE_MS + (HELD_MS if is_held else 0)
+        return now_ms + max(FREED_AFTER_MS, self.expires_ms - (sent_ms or now_ms) + GRACE_MS)
 
     def freed_at_ms(self, now_ms: int, sent_ms: int) -> int:
         """Return when a node whose clock shows ``now_ms`` may replace this expiring value by a tombstone.
@@ -133,9 +121,9 @@ class Record(NamedTuple):
         ahead_ms = now_ms - max(sent_ms, self.stamp.counter // 1000)
         return self.expires_ms + max(0, min(GRACE_MS, ahead_ms)) + FREED_AFTER_MS
 
-    def is_overdue(self, now_ms: int) -> bool:
-        """Return whether the record ended at least a grace ago, so that it may be purged."""
-        return 0 < self.expires_ms <= now_ms - GRACE_MS
+    def has_ended(self, by_ms: int) -> bool:
+        """Return whether the record is only a fence, or was deleted or has expired by ``by_ms``."""
+        return 0 < self.expires_ms <= by_ms or (self.value is None and not self.expires_ms)
 
     def pack(self) -> bytes:
         flags = (_DELETED if self.value is None else 0) | (_FENCED if self.fence != NONE else 0)
@@ -192,25 +180,11 @@ def raise_other_layout(data: bytes) -> NoReturn:
     raise other_layout("a record", data[0], LAYOUT)
 
 
-def outlives(later: Record, ended: Record) -> bool:
-    """Return whether ``later`` was written so long after ``ended`` was deleted or expired that it wins with any token.
-
-    Nodes purge a record a whole grace after its end. The other half is the margin for their clocks.
-    """
-    ended_ms = ended.expires_ms
-    return ended_ms > 0 and later.stamp.counter > max(ended.stamp.counter, (ended_ms + GRACE_MS // 2) * 1000)
-
-
-def replaces(new: Record, old: Record) -> bool:
-    """Return whether ``new`` is the later one of two records of a key."""
-    return not outlives(old, new) if new.stamp > old.stamp else outlives(new, old)
-
-
 def newest_of(records: Iterable[Record]) -> Record:
     """Return the latest of some records of one key. A copy that still has its value is preferred."""
     newest, *others = records
     for record in others:
-        if newest.value is None if record.stamp == newest.stamp else replaces(record, newest):
+        if newest.value is None if record.stamp == newest.stamp else record.stamp > newest.stamp:
             newest = record
     return newest
 
@@ -234,15 +208,15 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
         return FENCED, stored
-    if not replaces(new, stored):
+    if new.stamp < stored.stamp:
         return NEWER, stored
     return KEPT, new._replace(fence=max(stored.fence, new.fence))
 
 
 def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
     """Decide on raising the fence (Paxos's prepare). Return `KEPT` or `FENCED`, and the record to keep."""
-    if fence == stored.fence and stored.stamp <= fence:
-        # The request is a repetition.
+    if fence == stored.fence and NONE < stored.stamp <= fence:
+        # The request is a repetition. On a bare fence it is refused, since a purge drops one that it finds unchanged.
         return KEPT, stored
     if fence <= stored.highest:
         return FENCED, stored

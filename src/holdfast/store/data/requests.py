@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, TypeVar
 
 from .beat import NodeBeat
+from .floor import NO_FLOOR, NodeFloor
 from .record import Record, RecordKey, WriteStamp
 
 T = TypeVar("T")
@@ -28,6 +29,7 @@ class RecordsReply(NamedTuple):
     # The packed `NodeMarker`, or None if the node is new or has lost its data.
     marker: bytes | None
     records: Sequence[Record]
+    floor: NodeFloor = NO_FLOOR
 
 
 class ReadValues(NamedTuple):
@@ -45,13 +47,14 @@ class ValuesReply(NamedTuple):
 
 class WriteRecords(NamedTuple):
     origin: RequestOrigin
-    # This may be empty, just to tell the node of a new epoch.
+    # This may be empty, just to tell the node of a new epoch or generation.
     records: Sequence[tuple[RecordKey, Record]]
-    # In a cache, a value that expires needs a tombstone only while the record that it replaces could live elsewhere.
-    # Redis nodes then purge it sooner.
+    # The nodes of a cache drop what has ended by themselves, and have no floor.
     is_cache: bool = False
     # The sender's time, from which a node learns how far its own clock is ahead.
     now_ms: int = 0
+    # The lowest generation of the replies that the records rest on.
+    generation: int = 0
 
 
 class WriteReply(NamedTuple):
@@ -68,6 +71,8 @@ class RaiseFence(NamedTuple):
     origin: RequestOrigin
     key: RecordKey
     fence: WriteStamp
+    # The node adopts it, if its own is lower.
+    generation: int = 0
 
 
 class FenceReply(NamedTuple):
@@ -76,8 +81,7 @@ class FenceReply(NamedTuple):
     outcome: str
     # A node that refuses leaves out the value.
     record: Record
-    # As in the node's marker.
-    compared_ms: int
+    floor: NodeFloor
 
 
 class TakeTurn(NamedTuple):
@@ -150,6 +154,7 @@ class ProbeReply(NamedTuple):
     beats: Mapping[str, NodeBeat] = MappingProxyType({})
     # Whether a Redis server that evicts nothing has used nine tenths of its memory. It needs `ProbeNode.settings`.
     is_tight: bool = False
+    floor: NodeFloor = NO_FLOOR
 
 
 class KeepBeats(NamedTuple):
@@ -181,6 +186,15 @@ class ChangeState(NamedTuple):
     """How long ago the node was last compared. With None, it keeps its ``compared_ms``."""
 
 
+class RaiseFloor(NamedTuple):
+    """A request to replace a node's floor. The reply is False if it has another incarnation or floor by now."""
+
+    origin: RequestOrigin
+    incarnation: str
+    present: NodeFloor
+    raised: NodeFloor
+
+
 class ScanRecords(NamedTuple):
     """A request for one page of a node's records whose keys begin with ``prefix``. The first cursor is 0."""
 
@@ -188,6 +202,8 @@ class ScanRecords(NamedTuple):
     limit: int
     heads: bool = True
     prefix: bytes = b""
+    # If given, the page has only the records that have ended by this time.
+    ended_ms: int = 0
 
 
 class ScanReply(NamedTuple):
@@ -198,14 +214,15 @@ class ScanReply(NamedTuple):
 
 
 class SumRecords(NamedTuple):
-    """A request for the checksums of one page of a node's records."""
+    """A request for the checksums of one page of a node's records.
+
+    Earlier releases gave each record that ends a lifetime of up to a month. In a strict store, the node takes it away.
+    In a cache, it drops the record if its grace is over.
+    """
 
     cursor: int
     limit: int
-    # Whether the node gives each deleted or expired record on the page a new grace.
-    renews: bool = False
-    # Otherwise it purges the records that ended before this time, if their grace is over.
-    purges_before_ms: int = 0
+    is_cache: bool = False
 
 
 class SumReply(NamedTuple):
@@ -237,8 +254,18 @@ class DropRecords(NamedTuple):
     records: Sequence[tuple[RecordKey, WriteStamp]]
     # If given, a node with another incarnation deletes nothing, since it may have been filled meanwhile.
     incarnation: str = ""
-    # Whether a record also stays if its fence is above the given stamp.
-    keeps_promises: bool = False
+
+
+class PurgeRecords(NamedTuple):
+    """A request to replace each record by its fence, or to delete it if it is only that. The reply is their number.
+
+    Each key comes with the stamp and the highest stamp that its record must still have. A node that has another
+    ``generation`` by now purges nothing.
+    """
+
+    origin: RequestOrigin
+    generation: int
+    records: Sequence[tuple[RecordKey, WriteStamp, WriteStamp]]
 
 
 NodeRequest = (
@@ -253,11 +280,13 @@ NodeRequest = (
     | KeepBeats
     | JoinStore
     | ChangeState
+    | RaiseFloor
     | ScanRecords
     | SumRecords
     | ReadHints
     | DropHints
     | DropRecords
+    | PurgeRecords
 )
 
 
@@ -275,6 +304,8 @@ FOREIGN = "foreign"
 """The node belongs to another store."""
 CLIENT_OUTDATED = "later"
 """The node knows a later epoch than the client."""
+BELOW_FLOOR = "floor"
+"""The generation of a write is below the node's floor."""
 
 
 NodeRequests = Mapping[str, Sequence[NodeRequest]]

@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from ..data.ages import is_outdated
+from ..data.floor import merged
 from ..data.map import StoreMap
 from ..data.marker import (
     BEHIND,
@@ -45,17 +45,17 @@ FOUND = "found"
 FORGOT = "forgot"
 """The node lost its data, but was mistaken for a new one."""
 AGED = "age"
-"""The node is outdated, and loses its vote."""
+"""The node may have values whose tombstones are gone, and loses its vote until it is filled."""
 PUT_BACK = "put back"
 """The node was put back from a snapshot, and loses its vote until it is filled."""
-CLEAR = "clear"
-"""Delete an outdated node's records, before it is filled."""
 FILL = "fill"
 MISSED = "missed"
 """Mark the node as behind."""
 DELIVER = "deliver"
 """Send the node the hints that another one keeps for it."""
 REPAIR = "repair"
+PURGE = "purge"
+"""A node is full, and so no repair will purge it."""
 REFRESH_MAP = "renew"
 """A node has reported a later epoch."""
 
@@ -88,8 +88,6 @@ class Diagnosis(NamedTuple):
     """The nodes that need an operator, such as those of another store, each with the reason."""
     young_ms: int = 0
     """How long to wait before a store is founded on these servers (see `founding`)."""
-    waiting: Mapping[str, NodeMarker] = {}
-    """The markers of outdated nodes that cannot be emptied yet, because a node that could fill them is silent."""
 
 
 def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHistory = NO_HISTORY) -> Diagnosis:
@@ -132,27 +130,22 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
     needs += [NodeNeed(PUT_BACK, name, markers.pop(name).incarnation) for name in put_back(replies, markers)]
     ages = {name: max(0, replies[name].now_ms - marker.compared_ms) for name, marker in markers.items()}
-    # An empty node may hold old records too, such as those of a snapshot.
-    judged = [name for name, marker in markers.items() if counts(marker) or marker.began_as == RETURNED]
-    intact = {name: ages[name] for name, marker in markers.items() if counts(marker)}
-    aged = [name for name in judged if is_outdated(map, name, ages[name], intact)]
-    needs += [NodeNeed(AGED, name, markers.pop(name).incarnation) for name in aged]
-    silent = map.servers.keys() - replies.keys()
-    waiting = {
-        name: markers.pop(name)
-        for name in intact
-        if name in markers and is_outdated(map, name, ages[name], intact, silent)
-    }
+    floor = merged(replies[name].floor for name in markers)
+    for name in [name for name, marker in markers.items() if counts(marker)]:
+        reply = replies[name]
+        if floor.excludes(name, reply.floor) or _is_outdated(map, name, reply, ages[name], markers, ages):
+            needs.append(NodeNeed(AGED, name, markers.pop(name).incarnation))
     for name, marker in restarted.items():
-        # The marker of a node that is being emptied no longer tells the age of the records that are left.
-        old = marker.began_as == STALE or is_outdated(map, name, replies[name].now_ms - marker.compared_ms, intact)
-        needs.append(NodeNeed(JOIN, name, STALE if old else RETURNED if served else NEW))
+        age_ms = replies[name].now_ms - marker.compared_ms
+        is_old = marker.began_as == STALE or _is_outdated(map, name, replies[name], age_ms, markers, ages)
+        needs.append(NodeNeed(JOIN, name, STALE if is_old else RETURNED if served else NEW))
     needs += _missed_writes(replies, markers, ages, history)
     writable = {name: marker for name, marker in markers.items() if not replies[name].refuses}
     if map.is_static and _all_new(map, markers):
         needs.append(NodeNeed(FOUND))
     else:
-        needs += _empty_nodes(writable)
+        able = reachable(replies, markers) if map.strict else writable  # a full node is emptied first
+        needs += [NodeNeed(FILL, name, marker.incarnation) for name, marker in able.items() if not counts(marker)]
     hinted = [NodeNeed(DELIVER, name, holder) for holder in markers for name in replies[holder].hinted]
     needs += [need for need in hinted if need.node not in map.servers or counts(writable.get(need.node))]
     behind = [name for name, marker in writable.items() if marker.state == BEHIND]
@@ -160,7 +153,25 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         needs.append(NodeNeed(REPAIR))
     elif any(counts(marker) and ages[name] > REPAIR_MS for name, marker in writable.items()):
         needs.append(NodeNeed(REPAIR, detail=OVERDUE))
-    return Diagnosis(needs, markers, {name: ages[name] for name in markers}, unusable, young, waiting)
+    if map.strict and any(OUT_OF_MEMORY in replies[name].refuses for name in markers):
+        needs.append(NodeNeed(PURGE))
+    return Diagnosis(needs, markers, {name: ages[name] for name in markers}, unusable, young)
+
+
+def _is_outdated(
+    map: StoreMap, name: str, reply: ProbeReply, age_ms: int, markers: Mapping[str, NodeMarker], ages: Mapping[str, int]
+) -> bool:
+    """Return whether a node was away while others purged by the clock, as a cache and earlier releases do."""
+    if map.strict and reply.floor.generation:
+        return False
+    fresher = {other: one for other, one in markers.items() if age_ms - ages[other] > GRACE_MS // 2}
+    sources = to_fill(map, name, fresher) if fresher else None
+    return sources is not None and all(sources.values())
+
+
+def reachable(replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker]) -> dict[str, NodeMarker]:
+    """Return the markers of the nodes that can take part in a barrier or a purge. A full one can."""
+    return {name: one for name, one in markers.items() if not (why := replies[name].refuses) or OUT_OF_MEMORY in why}
 
 
 def _missed_writes(
@@ -179,12 +190,6 @@ def _missed_writes(
 def _all_new(map: StoreMap, markers: Mapping[str, NodeMarker]) -> bool:
     new = [name for name, marker in markers.items() if marker.state == EMPTY and marker.began_as == NEW]
     return len(new) == len(map.servers)
-
-
-def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
-    for name, marker in markers.items():
-        if marker.state == EMPTY:
-            yield NodeNeed(CLEAR if marker.began_as == STALE else FILL, name, marker.incarnation)
 
 
 def counts(marker: NodeMarker | None) -> bool:
@@ -228,13 +233,16 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Return the sources from which each partition of the node ``name`` is filled, or None if one has too few."""
+    """Return the sources from which each partition of the node ``name`` is filled, or None if one has too few.
+
+    If it is among the new nodes of a partition, these are sources too: the move may be further than ``map`` says.
+    """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):
-        sets = map.sets(partition)
-        if any(name in kept for kept in sets):
-            found = complete(map, sets[0], name, markers)
-            if found is None:
+        old, *new = map.sets(partition)
+        if any(name in kept for kept in (old, *new)):
+            found = [complete(map, kept, name, markers) for kept in (old, *(kept for kept in new if name in kept))]
+            if None in found:
                 return None
-            sources[partition] = found
+            sources[partition] = list(dict.fromkeys(source for some in found for source in some or ()))
     return sources

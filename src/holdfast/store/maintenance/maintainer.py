@@ -7,20 +7,19 @@ clients do the same after all, because each request names the epoch and the inca
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Collection
 from typing import NamedTuple
 
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data.marker import RETURNED, SERVING, SETTLE_S, STALE
-from ..data.record import GRACE_MS
 from ..transport.node_health import PROBE_S
 from .access import EFFORT, RepairCounts, StoreAccess, check_effort
 from .beats import keep_beats
 from .copying import NodeCopier
 from .diagnosis import (
     AGED,
-    CLEAR,
+    CLAIMED_MS,
     DELIVER,
     FILL,
     FORGOT,
@@ -28,6 +27,7 @@ from .diagnosis import (
     JOIN,
     MISSED,
     OVERDUE,
+    PURGE,
     PUT_BACK,
     REFRESH_MAP,
     REPAIR,
@@ -81,6 +81,7 @@ class StoreMaintainer(NodeSurvey):
         self._due: dict[NodeNeed, float] = {}
         self._needed_since: dict[str, float] = {}
         self._rests: dict[str, _Rest] = {}
+        self._purge_at = 0.0  # repairs for missed writes can be so frequent that none is ever overdue
 
     async def begin(self) -> None:
         """Do the first round, with the quick steps such as founding the store. Slow work is left to `run`."""
@@ -90,17 +91,6 @@ class StoreMaintainer(NodeSurvey):
         while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
             await self._access.sleep(self.diagnosis.young_ms / 1000)
             await self.round()
-        map, unattended_ms = self._access.map, min(self.diagnosis.ages.values(), default=0)
-        if map.strict and unattended_ms > GRACE_MS:
-            hours = unattended_ms / 3_600_000
-            self.warn(
-                "",
-                (
-                    f"the store's replicas have not been repaired for {hours:.1f} hours, so a replica that "
-                    "missed a deletion may bring the value back if another one is down. Repairs are automatic only "
-                    f"while a client is running. At other times, run `{map.command('repair')}` twice an hour"
-                ),
-            )
 
     async def run(self) -> None:
         """Do a round about once a second, until the client closes."""
@@ -146,7 +136,7 @@ class StoreMaintainer(NodeSurvey):
         self._needed_since = {_task(need): since.get(_task(need), now) for need in slow}
         for task, rest in list(self._rests.items()):
             if task in self._needed_since and now < rest.until and rest.nodes == self._helpers():
-                await rest.turn.renew(self.writable)
+                await rest.turn.renew(self.reachable)
             else:
                 await self._rests.pop(task).turn.end()
                 self._due |= {need: now + self._delay_s(need) for need in slow if _task(need) == task}
@@ -155,9 +145,9 @@ class StoreMaintainer(NodeSurvey):
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Writes from just before a loss of data need `SETTLE_S` to reach the nodes that the copy is made from. And
-        # clients skip a node that has returned until their next probe, so an earlier repair would have to be repeated.
-        return {FILL: SETTLE_S, REPAIR: PROBE_S}.get(need.what, 0.0) + chance * MOST_DELAY_S
+        # Clients skip a node that has returned until their next probe, so an earlier copy would have to be repeated.
+        # An empty node counts as claimed when it has just joined.
+        return {FILL: CLAIMED_MS / 1000, REPAIR: PROBE_S}.get(need.what, 0.0) + chance * MOST_DELAY_S
 
     def _helpers(self) -> frozenset[str]:
         return frozenset(name for name in self.writable if counts(self.diagnosis.markers[name]))
@@ -166,7 +156,7 @@ class StoreMaintainer(NodeSurvey):
         """Do slow work, unless another client has the turn or has just done it."""
         access, task = self._access, _task(need)
         turn = RepairTurn(access, task)
-        if not await turn.take(self.writable):
+        if not await turn.take(self.reachable):
             self._due[need] = access.now() + max(TURN_S / 2, self._delay_s(need))
             return
         await self.probe()
@@ -181,14 +171,15 @@ class StoreMaintainer(NodeSurvey):
             await turn.end()
 
     async def _copy(self, need: NodeNeed, turn: RepairTurn) -> None:
-        if need.what == CLEAR:
-            await self._copier(turn).clear(need.node, need.detail)
-        elif need.what == FILL:
+        if need.what == FILL:
             await self._copier(turn).fill(need.node, need.detail)
         elif need.what == DELIVER:
             await self._copier(turn).deliver(need.node)
         else:
-            await self._compare(turn)
+            if need.what == REPAIR:
+                await self._compare(turn)
+            if need.what == PURGE or need.detail == OVERDUE or self._access.now() >= self._purge_at:
+                await self._purge(turn)
 
     async def _try(self, need: NodeNeed, step: Awaitable[None]) -> bool:
         try:
@@ -259,17 +250,22 @@ class StoreMaintainer(NodeSurvey):
             await self.round()
 
     def _can_be_filled(self, need: NodeNeed) -> bool:
-        if need.what == FILL:
-            return to_fill(self._access.map, need.node, self.diagnosis.markers) is not None
-        return need.what == CLEAR
+        map = self._access.map
+        return need.what == FILL and to_fill(map, need.node, self.reachable) is not None
 
-    async def repair(self) -> int:
+    async def repair(self, *, purges: bool = True, without: Collection[str] = ()) -> int:
         """Compare the nodes now, whoever has the turn, and return the number of partitions that differed."""
         turn = RepairTurn(self._access, _task(NodeNeed(REPAIR)))
-        await turn.take(self.writable)
+        await turn.take(self.reachable)
         differed = await self._compare(turn)
+        if purges:
+            await self._purge(turn, without)
         await turn.end()
         return differed
+
+    async def _purge(self, turn: RepairTurn, without: Collection[str] = ()) -> None:
+        self._purge_at = self._access.now() + REPAIR_MS / 1000
+        await self._copier(turn).purge(without)
 
     async def _compare(self, turn: RepairTurn) -> int:
         # Hints come first, since a delivery afterwards would call for another comparison.

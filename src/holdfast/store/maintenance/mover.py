@@ -18,10 +18,12 @@ from typing import Protocol
 
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
+from ..data.floor import merged
 from ..data.map import Servers, StoreMap
 from ..data.marker import NEW, RETURNED, SERVING, NodeMarker, belongs_elsewhere, new_incarnation, unpack
 from ..data.requests import ChangeState, JoinStore, Operation, WriteRecords, WriteReply
 from .access import EFFORT, RepairCounts, StoreAccess, all_pages, check_effort, random_id
+from .barrier import raise_floors, read_floors, sound_floors
 from .diagnosis import complete, counts, diagnose, same_incarnations
 from .eviction import eviction_trouble
 from .map_cell import ChangeProgress
@@ -108,7 +110,8 @@ class DataMover:
 
     async def _prepare(self, map: StoreMap, changed: StoreMap) -> None:
         replies = await self._access.execute(probe(changed))
-        oldest_ms = max(diagnose(map, replies).ages.values(), default=0)
+        ages = diagnose(map, replies).ages
+        oldest_ms, known = max(ages.values(), default=0), merged(replies[name].floor for name in ages)
         for name in sorted(_gaining(changed)):
             reply = replies.get(name)
             if reply is None:
@@ -133,8 +136,13 @@ class DataMover:
                     f"the server given for node {name} already belongs to a node with another name: two nodes "
                     "of a store cannot share a server, so check the URL"
                 )
+            # Under the present epoch, it accepts no late write to a partition that it once had.
+            await self._access.execute(send(name, WriteRecords(map.origin, [])))
             await self._pages(partial(drop_page, map, name, partial(_keeps, map, name)))
             if name not in map.nodes:
+                # It has no records now, so it has missed no purge, even if a node of its name did.
+                floors = await self._access.execute(read_floors([name]))
+                await self._access.execute(raise_floors(map, {name: marker}, floors, known.admitting))
                 change = ChangeState(map.origin, marker.incarnation, SERVING, incarnation, oldest_ms)
                 await self._access.execute(send(name, change))
 
@@ -183,12 +191,23 @@ class DataMover:
         await self._tell_epoch(map, map.servers)
         markers = await self._markers(map)
         job = to_move(map, pending, markers, self._access)
+        await self._pass_floors_on(job, markers)
         scanned: set[str] = set()
         await self._finish(job, scanned, markers)
         for source in job.scanned:
             await self._pages(partial(copy_page, job, source))
             scanned.add(source)
             await self._finish(job, scanned, markers)
+
+    async def _pass_floors_on(self, job: CopyJob, markers: dict[str, NodeMarker]) -> None:
+        """Raise the floors of the new nodes, so that they refuse what the old ones would. No purge raises any now."""
+        new = {name for at in job.targets for name in job.map.sets(at)[1] if counts(markers.get(name))}
+        floors = await self._access.execute(
+            sound_floors({name: markers[name] for name in (*sorted(new), *job.scanned)})
+        )
+        known = merged(floors.values())
+        lower = {name: floor for name, floor in floors.items() if name in new and floor != known}
+        await self._access.execute(raise_floors(job.map, markers, lower, known))
 
     async def _finish(self, job: CopyJob, scanned: set[str], before: dict[str, NodeMarker]) -> None:
         done = self._storage.map.done

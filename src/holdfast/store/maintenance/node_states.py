@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ...errors import Misuse, Unavailable
+from ..data.floor import merged
 from ..data.map import StoreMap
 from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, STALE, NodeMarker, new_incarnation, unpack
 from ..data.requests import ChangeState, JoinStore, ProbeNode, ProbeReply
 from .access import StoreAccess, random_id
+from .barrier import raise_floors
 from .diagnosis import diagnose
 from .probing import probe
 from .sending import checked, send, send_all
@@ -43,14 +45,14 @@ async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation
     return await _change(access, name, ChangeState(map.origin, incarnation, BEHIND))
 
 
-async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Mark a node as empty, under a new incarnation."""
+async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> str:
+    """Mark a node as empty, and return its new incarnation, or "" if nothing was changed."""
     new = new_incarnation(name, began_as, random_id(access))
-    return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
+    return new if await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new)) else ""
 
 
 async def distrust(access: StoreAccess, map: StoreMap, name: str) -> None:
-    """Take the vote from a node that was put back from a snapshot, until it has been filled. It keeps its records."""
+    """Take the vote from a node that was put back from a snapshot, until it has been filled."""
     reply: ProbeReply = await access.execute(send(name, ProbeNode(map.origin, settings=False)))
     marker = unpack(reply.marker) if reply.marker else None
     if marker is None or marker.store != map.store or not marker.belongs_to(name):
@@ -77,22 +79,20 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
     """Let the empty nodes serve without their data, and return their names. Acknowledged writes may be lost for good.
 
-    Outdated nodes that wait for a silent one count again as well. Never pass `NEW` for a wiped node: its earlier
-    clients would take that for an undetected loss, and stop using it.
+    Never pass `NEW` for a wiped node: its earlier clients would take that for an undetected loss, and stop using it.
     """
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
         # The maintenance, which normally lets a node join, may be waiting for all nodes to be up.
         if reply.marker is None:
             await join(access, map, name, began_as)
-    diagnosis = diagnose(map, await access.execute(probe(map)))
-    lost = [name for name, marker in diagnosis.markers.items() if marker.state == EMPTY]
+    replies = await access.execute(probe(map))
+    diagnosis = diagnose(map, replies)
+    lost = {name: replies[name].floor for name, marker in diagnosis.markers.items() if marker.state == EMPTY}
+    known = merged(replies[name].floor for name in diagnosis.markers)
+    await access.execute(raise_floors(map, diagnosis.markers, lost, known.admitting))
     for name in lost:
         present, new = diagnosis.markers[name].incarnation, new_incarnation(name, began_as, random_id(access))
         change = ChangeState(map.origin, present, SERVING, new, age_ms=max(diagnosis.ages.values()))
         await _change(access, name, change)
-    for name, marker in diagnosis.waiting.items():
-        await _change(
-            access, name, ChangeState(map.origin, marker.incarnation, BEHIND, age_ms=min(diagnosis.ages.values()))
-        )
-    return [*lost, *diagnosis.waiting]
+    return list(lost)

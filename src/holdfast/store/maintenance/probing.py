@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
+from statistics import median
 from typing import Any
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable
@@ -52,6 +53,15 @@ def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
         elif need.what == PUT_BACK:
             found[need.node] = Unavailable(f"node {need.node} was put back from a snapshot, and has to be filled first")
     return found
+
+
+def clock_trouble(name: str, replies: Mapping[str, ProbeReply]) -> str:
+    """Return what is wrong with a node's clock, or "" if it is within a quarter of an hour of the median."""
+    ahead_ms = replies[name].now_ms - median(reply.now_ms for reply in replies.values())
+    if abs(ahead_ms) <= 900_000:
+        return ""
+    how = "ahead of" if ahead_ms > 0 else "behind"
+    return f"has a clock that is {abs(ahead_ms) / 60_000:,.0f} minutes {how} the nodes' median: check the clocks"
 
 
 SETTINGS_S = 10.0

@@ -20,7 +20,7 @@ class Readiness:
         await self._maintainer.round()
         if not (unready := self._unready()) and self._uncompared():
             try:
-                await self._maintainer.repair()
+                await self._maintainer.repair(purges=False)
             except TROUBLE as trouble:
                 return dict.fromkeys(self._uncompared(), f"could not be compared with the other nodes: {trouble}")
             await self._maintainer.probe()

@@ -4,38 +4,25 @@ A page of keys is read from one node, and all nodes involved report their stamps
 however many nodes are scanned. A copy keeps its stamp, and carries the highest fence of any replica.
 
 A value that is on too few nodes and below a fence may never have been acknowledged, and the nodes with that fence
-refuse it. A leftover must not spread. For both, `settle` writes the key again through CASPaxos.
+refuse it. So `settle` writes the key again through CASPaxos.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
-from ..data.leftovers import may_have_leftovers, sift
+from ..data.floor import check_votes
 from ..data.map import StoreMap
-from ..data.record import (
-    FENCED,
-    GRACE_MS,
-    KEPT,
-    NONE,
-    Record,
-    RecordKey,
-    WriteStamp,
-    highest_stamp,
-    newest_of,
-    replaces,
-)
+from ..data.record import FENCED, GRACE_MS, KEPT, NONE, Record, RecordKey, WriteStamp, highest_stamp, newest_of
 from ..data.requests import (
     DropHints,
     DropRecords,
     Operation,
-    ProbeNode,
-    ProbeReply,
     ReadHints,
     ReadRecords,
     RecordsReply,
@@ -46,7 +33,7 @@ from ..data.requests import (
 )
 from ..protocol import caspaxos
 from ..protocol.background import StoreClient, begin_run
-from .sending import MapOutdated, checked, send, send_all
+from .sending import BelowFloor, MapOutdated, checked, send, send_all
 
 PAGE = 250
 """How many records one request scans. Redis needs less than a millisecond for them."""
@@ -58,7 +45,7 @@ FIRST_VALUES, MOST_VALUES = 8, 128
 """How many values a batch has. The first is small, because the values' sizes are not known yet."""
 
 TRIES = 5
-"""How often `settle` tries before it gives up."""
+"""How often a copy is tried that the writes of clients or a barrier get in the way of."""
 
 
 class CopyJob(NamedTuple):
@@ -71,6 +58,8 @@ class CopyJob(NamedTuple):
     client: StoreClient
     # If False, a target that is no source gets only later records of the keys that it has. The mover brings the rest.
     fills: bool = True
+    # The target that is being filled. It is the only node that needs no vote.
+    empty: str = ""
 
     @property
     def scanned(self) -> list[str]:
@@ -91,11 +80,24 @@ def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
     """Copy one page of the records of the node ``name`` to the targets that lack them."""
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     keys = sorted({key for key, _ in scanned.records if name in job.sources.get(key.partition, ())})
-    missing, unsettled = yield from _compare_page(job, keys)
-    sent, size, refused = yield from _send_copies(job, missing)
-    for key in (*unsettled, *refused):
-        yield from settle(job, key)
-    return CopyPage(scanned.cursor, len(scanned.records), sent, size)
+    return CopyPage(scanned.cursor, len(scanned.records), *(yield from _copy_keys(job, keys)))
+
+
+def _copy_keys(job: CopyJob, keys: Sequence[RecordKey], tries: int = TRIES) -> Operation[tuple[int, int]]:
+    """Return how many copies and bytes were sent."""
+    involved = {key: dict.fromkeys((*job.sources[key.partition], *job.targets[key.partition])) for key in keys}
+    heads, generation = yield from read_heads(job.map, involved, job.empty)
+    compared = {key: _compare(job, key, heads[key]) for key in keys}
+    try:
+        missing = [copies for copies in compared.values() if copies and copies.targets]
+        sent, size, refused = yield from _send_copies(job, missing, generation)
+        for key in (*(key for key, copies in compared.items() if copies is None), *refused):
+            yield from settle(job, key)
+    except BelowFloor:
+        if tries <= 1:
+            raise
+        return (yield from _copy_keys(job, keys, tries - 1))
+    return sent, size
 
 
 class _MissingCopies(NamedTuple):
@@ -106,53 +108,43 @@ class _MissingCopies(NamedTuple):
     targets: Sequence[str]
 
 
-def _compare_page(job: CopyJob, keys: Sequence[RecordKey]) -> Operation[tuple[list[_MissingCopies], list[RecordKey]]]:
+def read_heads(
+    map: StoreMap, nodes: Mapping[RecordKey, Collection[str]], empty: str = ""
+) -> Operation[tuple[dict[RecordKey, dict[str, Record]], int]]:
+    """Return the headers that these ``nodes`` have of each key, and the generation of a write that rests on them.
+
+    Raise `Unavailable` if a node other than ``empty`` has no vote.
+    """
     asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
-    for key in keys:
-        for name in dict.fromkeys((*job.sources[key.partition], *job.targets[key.partition])):
+    for key, names in nodes.items():
+        for name in names:
             asked[name].append(key)
-    answers = yield from send_all({name: [ReadRecords(some, heads=True)] for name, some in asked.items()})
+    while True:
+        answers = yield from send_all({name: [ReadRecords(keys, heads=True)] for name, keys in asked.items()})
+        replies: dict[str, RecordsReply] = {name: checked(name, answers[name])[0] for name in asked}
+        check_votes({name: reply.floor for name, reply in replies.items() if name != empty})
+        least = max((reply.floor.least for reply in replies.values()), default=0)
+        # Under an earlier epoch, a node could still take part in a purge that the new nodes know nothing of.
+        lagging = [
+            name
+            for name, reply in replies.items()
+            if _checked_marker(map, name, reply, empty).epoch < map.epoch or reply.floor.generation < least
+        ]
+        if not lagging:
+            break
+        for name in lagging:
+            yield from send(name, WriteRecords(map.origin, (), generation=least))
     heads: defaultdict[RecordKey, dict[str, Record]] = defaultdict(dict)
-    compared_ms: dict[str, int] = {}
-    for name, some in asked.items():
-        reply: RecordsReply = checked(name, answers[name])[0]
-        marker = _checked_marker(job.map, name, reply.marker)
-        if marker.state != markers.EMPTY:
-            compared_ms[name] = marker.compared_ms
-        for key, head in zip(some, reply.records, strict=True):
+    for name, keys in asked.items():
+        for key, head in zip(keys, replies[name].records, strict=True):
             heads[key][name] = head
-    missing: list[_MissingCopies] = []
-    unsettled: list[RecordKey] = []
-    leftovers = yield from _leftovers(job, heads, compared_ms)
-    for key in keys:
-        copies = None if key in leftovers else _compare(job, key, heads[key])
-        if copies is None:
-            unsettled.append(key)
-        elif copies.targets:
-            missing.append(copies)
-    return missing, unsettled
+    return heads, min((reply.floor.generation for reply in replies.values()), default=0)
 
 
-def _leftovers(
-    job: CopyJob, heads: Mapping[RecordKey, Mapping[str, Record]], compared_ms: Mapping[str, int]
-) -> Operation[set[RecordKey]]:
-    """Return the keys whose newest record is a leftover."""
-    map, now_ms = job.map, job.client.now_ms()
-    if not may_have_leftovers(map, compared_ms.values(), now_ms):
-        return set()
-    votes = {key: {name: some[name] for name in some if name in compared_ms} for key, some in heads.items()}
-    newest = {key: newest_of(some.values()) for key, some in votes.items() if some}
-    ages = job.client.health.ages
-    doubted = [key for key in newest if sift(map, map.sets(key.partition), votes[key], compared_ms, ages, now_ms)]
-    if doubted:
-        votes.update(zip(doubted, (yield from begin_run(job.client, map).read(doubted, heads=True)), strict=True))
-    return {key for key, head in newest.items() if all(replaces(head, one) for one in votes[key].values())}
-
-
-def _checked_marker(map: StoreMap, name: str, data: bytes | None) -> markers.NodeMarker:
-    if data is None:
+def _checked_marker(map: StoreMap, name: str, reply: RecordsReply, empty: str) -> markers.NodeMarker:
+    marker = None if reply.marker is None else markers.unpack(reply.marker)
+    if marker is None or (marker.state == markers.EMPTY and name != empty):
         raise Unavailable(f"node {name} lost its data, so it cannot take part in copying the store's data now")
-    marker = markers.unpack(data)
     if marker.store != map.store:
         raise Misuse(f"cannot copy the store's data: node {name} {markers.belongs_elsewhere(marker.store)}")
     if marker.epoch > map.epoch:
@@ -178,7 +170,9 @@ def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _Miss
     return _MissingCopies(key, source, stamp, fence, lacking)
 
 
-def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[tuple[int, int, list[RecordKey]]]:
+def _send_copies(
+    job: CopyJob, missing: Sequence[_MissingCopies], generation: int
+) -> Operation[tuple[int, int, list[RecordKey]]]:
     """Return how many copies and bytes were sent, and the keys that a fence keeps from being copied."""
     sent = size = start = 0
     refused: list[RecordKey] = []
@@ -186,7 +180,7 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
     while start < len(missing):
         batch = missing[start : start + count]
         start += count
-        records = yield from _read_values(batch)
+        records = yield from _read_values(job, batch)
         written: defaultdict[str, list[tuple[RecordKey, Record]]] = defaultdict(list)
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
@@ -196,7 +190,7 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
                 continue
             for name in copies.targets:
                 written[name].append((copies.key, record._replace(fence=fence)))
-        write = partial(WriteRecords, job.map.origin, now_ms=job.client.now_ms())
+        write = partial(_write, job, generation)
         answers = yield from send_all({name: [write(some)] for name, some in written.items()})
         for name, some in written.items():
             reply: WriteReply = checked(name, answers[name])[0]
@@ -210,12 +204,16 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
     return sent, size, list(dict.fromkeys(refused))
 
 
+def _write(job: CopyJob, generation: int, records: Sequence[tuple[RecordKey, Record]]) -> WriteRecords:
+    return WriteRecords(job.map.origin, records, not job.map.strict, job.client.now_ms(), generation)
+
+
 def next_count(count: int, size: int) -> int:
     """Return how many values the next batch gets, after one with ``count`` values of ``size`` bytes in all."""
     return max(1, min(MOST_VALUES, 2 * count, ROUND_BYTES * count // max(1, size)))
 
 
-def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
+def _read_values(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
     asked: defaultdict[str, list[int]] = defaultdict(list)
     for index, copies in enumerate(missing):
         asked[copies.source].append(index)
@@ -224,6 +222,7 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
     records: dict[int, Record] = {}
     for name, indexes in asked.items():
         reply: RecordsReply = checked(name, answers[name])[0]
+        _checked_marker(job.map, name, reply, job.empty)
         records.update(zip(indexes, reply.records, strict=True))
     return [records[index] for index in range(len(missing))]
 
@@ -235,8 +234,9 @@ def settle(job: CopyJob, key: RecordKey) -> Operation[None]:
     for _ in range(TRIES):
         answers = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
         highest = highest_stamp(checked(name, answers[name])[0].records[0] for name in names)
-        record = yield from caspaxos.rewrite(begin_run(job.client, job.map), key, highest, sources)
-        answers = yield from send_all({name: [WriteRecords(job.map.origin, [(key, record)])] for name in targets})
+        run = begin_run(job.client, job.map)
+        record = yield from caspaxos.rewrite(run, key, highest, sources)
+        answers = yield from send_all({name: [_write(job, run.generation, [(key, record)])] for name in targets})
         if all(checked(name, answers[name])[0].outcomes[0] == KEPT for name in targets):
             return
     raise Unavailable(
@@ -245,29 +245,26 @@ def settle(job: CopyJob, key: RecordKey) -> Operation[None]:
     )
 
 
-def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operation[CopyPage]:
-    """Deliver one page of the hints that ``holder`` keeps for the node ``name``, and delete them there."""
+def deliver_page(job: CopyJob, holder: str, name: str, cursor: int) -> Operation[CopyPage]:
+    """Deliver one page of the hints that ``holder`` keeps for the node ``name``, and delete them there.
+
+    A hint may be older than a purge. So in a strict store it only names the key, which is copied from its replicas.
+    """
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
-    probed: ProbeReply = yield from send(holder, ProbeNode(map.origin, settings=False))
-    # An older value may have been deleted since, and the tombstone be gone. If not, the repair that follows brings it.
-    oldest = (probed.now_ms - GRACE_MS // 2) * 1000
-    hints = [
-        (key, record)
-        for key, record in scanned.records
-        if (record.stamp.counter > oldest or record.value is None)
-        and any(name in names for names in map.sets(key.partition))
-    ]
-    size, start, count = 0, 0, FIRST_VALUES
-    while start < len(hints):
-        batch = hints[start : start + count]
-        start += count
-        yield from send(name, WriteRecords(map.origin, batch))
-        written = sum(len(record.value or b"") for _, record in batch)
-        size += written
-        count = next_count(count, written)
+    hints = [(key, record) for key, record in scanned.records if key.partition in job.targets]
+    if job.map.strict:
+        sent, size = yield from _copy_keys(job, [key for key, _ in hints])
+    else:
+        oldest = (job.client.now_ms() - GRACE_MS // 2) * 1000  # the tombstone of an older value may be gone
+        hints = [(key, record) for key, record in hints if record.stamp.counter > oldest or record.value is None]
+        sent, size, count = 0, 0, FIRST_VALUES
+        while batch := hints[sent : sent + count]:
+            yield from send(name, _write(job, 0, batch))
+            written = sum(len(record.value or b"") for _, record in batch)
+            sent, size, count = sent + len(batch), size + written, next_count(count, written)
     if scanned.records:
         yield from send(holder, DropHints(name, [(key, record.stamp) for key, record in scanned.records]))
-    return CopyPage(scanned.cursor, len(scanned.records), len(hints), size)
+    return CopyPage(scanned.cursor, len(scanned.records), sent, size)
 
 
 def drop_page(

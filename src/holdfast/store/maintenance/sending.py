@@ -9,6 +9,7 @@ from typing import Any
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.marker import belongs_elsewhere
 from ..data.requests import (
+    BELOW_FLOOR,
     CLIENT_OUTDATED,
     UNKNOWN_NODE,
     Answers,
@@ -24,6 +25,10 @@ from ..protocol.background import WITHIN_S
 
 class MapOutdated(HoldfastError):
     """Raised if a node has reported a later epoch than that of this client's map."""
+
+
+class BelowFloor(Unavailable):
+    """Raised if a node's floor has risen since the records of a write were read."""
 
 
 class NoAnswer(Unavailable):
@@ -60,6 +65,8 @@ def checked(name: str, answer: Any) -> Sequence[Any]:
                 f"this client's list of the store's nodes is out of date, and has to be reloaded: node {name} "
                 f"already has version {reply.said} of the list"
             )
+        if reply.why == BELOW_FLOOR:
+            raise BelowFloor(f"a copy for node {name} took so long that the node no longer accepts it")
         if reply.why == UNKNOWN_NODE:
             raise Unavailable(f"node {name} lost its data")
         raise Misuse(f"a request was refused, because node {name} {belongs_elsewhere(reply.said)}")

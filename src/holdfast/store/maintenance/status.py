@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from ..data.ages import clock_trouble
 from ..data.map import Server, StoreMap
 from ..data.marker import BEHIND, EMPTY, SERVING, SYNCED
-from .diagnosis import MISSED, to_fill
+from .diagnosis import AGED, MISSED, counts, to_fill
 from .eviction import eviction_trouble
 from .map_cell import ChangeProgress
+from .probing import clock_trouble
 from .survey import NodeSurvey
 
 UNMARKED = "lost its memory, or is new"
 """The state that is shown for a node that answers, but has not joined the store."""
+SILENT = "does not answer"
+AWAY_TOO_LONG = "was out of touch for too long, and has to be filled"
 
 
 class NodeStatus(NamedTuple):
@@ -49,12 +51,14 @@ class StoreStatus(NamedTuple):
     ``progress`` says how far the data has been moved after a change of nodes; it is None if no change is under way.
     ``lost`` names the nodes that lost their data and cannot be restored, because too few other nodes have copies. Their
     keys are unavailable until these nodes come back with their data, or an administrator accepts the loss.
+    ``holding_up`` names the nodes that keep the memory of deleted and expired keys from being freed, by being away.
     """
 
     map: StoreMap
     nodes: list[NodeStatus]
     progress: ChangeProgress | None
     lost: tuple[str, ...] = ()
+    holding_up: tuple[str, ...] = ()
 
     @property
     def well(self) -> bool:
@@ -87,6 +91,18 @@ class StoreStatus(NamedTuple):
             )
         return promise
 
+    @property
+    def purging(self) -> str:
+        """Why the memory of some deleted and expired keys is not freed at present, and what to do. Otherwise empty."""
+        if self.map.strict and self.map.moving:
+            return f"Deleted and expired keys are not purged until the change is finished: {self.map.command('apply')}"
+        names, map = self.holding_up, self.map
+        what = f"Deleted and expired keys of {', '.join(names)} are not purged, and use memory on the other nodes."
+        if len(names) > map.replicas - map.write or any(one.state != SILENT for one in self.nodes if one.name in names):
+            return f"{what} Start the nodes that are down, and run: {map.command('repair')}"
+        without = (f"--without {name}" for name in names)
+        return f"{what} If they cannot wait, run: {map.command('repair', *without)}" if names else ""
+
     def to_dict(self) -> dict[str, Any]:
         """Return the status of the store as plain data for JSON, without passwords."""
         plain = ("name", "epoch", "replicas", "write", "read", "partitions", "strict", "moving")
@@ -95,6 +111,7 @@ class StoreStatus(NamedTuple):
             "nodes": [{**node._asdict(), "url": str(node.url)} for node in self.nodes],
             "progress": None if self.progress is None else self.progress._asdict(),
             "lost": list(self.lost),
+            "holding_up": list(self.holding_up),
             "promise": self.promise,
         }
 
@@ -105,7 +122,9 @@ def status_of(survey: NodeSurvey, map: StoreMap, progress: ChangeProgress | None
     empty = [name for name, marker in markers.items() if marker.state == EMPTY]
     lost = tuple(name for name in empty if map.strict and to_fill(map, name, markers) is None)
     nodes = [_node_status(survey, map, name, server) for name, server in map.servers.items()]
-    return StoreStatus(map, nodes, progress, lost)
+    present = {name for name, marker in survey.reachable.items() if counts(marker)}
+    holding_up = tuple(name for name, server in map.nodes.items() if server.weight and name not in present)
+    return StoreStatus(map, nodes, progress, lost, holding_up if map.strict else ())
 
 
 def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
@@ -125,8 +144,8 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
             found[name] = diagnosis.unusable[name]
         elif reply.refuses:
             found[name] = f"takes no writes: {reply.refuses}"
-        elif name in diagnosis.waiting:
-            found[name] = _waiting(map)
+        elif _is_aged(survey, name):
+            found[name] = AWAY_TOO_LONG
         elif marker is None:
             found[name] = "was restarted, and has not joined the store again yet"
         elif marker.state == EMPTY:
@@ -145,17 +164,15 @@ def _state(survey: NodeSurvey, name: str) -> str:
     return BEHIND if state == SERVING and (missed or hinted) else state
 
 
-def _waiting(map: StoreMap) -> str:
-    return (
-        "was out of touch for too long, and is refilled when the other nodes answer; to use its data, which may "
-        f"bring back deleted keys, run: {map.command('repair', '--accept-loss')}"
-    )
+def _is_aged(survey: NodeSurvey, name: str) -> bool:
+    return any((need.what, need.node) == (AGED, name) for need in survey.diagnosis.needs)
 
 
 def _lost(map: StoreMap) -> str:
     accept = map.command("repair", "--accept-loss")
     return (
-        "may have lost writes, and too few intact nodes are available to restore them; to accept the loss, run: "
+        "may have lost writes, and too few intact nodes are available to restore them; start those that are down, "
+        "or to accept the loss, run: "
         f"{accept}"
     )
 
@@ -165,7 +182,7 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
     reply, marker = survey.replies.get(name), diagnosis.markers.get(name)
     if reply is None:
         trouble = str(survey.silent.get(name, "")).removeprefix(f"node {name}: ")
-        return NodeStatus(name, server.url, server.weight, server.zone, "does not answer", trouble=trouble)
+        return NodeStatus(name, server.url, server.weight, server.zone, SILENT, trouble=trouble)
     refuses = f"takes no writes: {reply.refuses}" if reply.refuses else ""
     troubles = refuses, eviction_trouble(reply, strict=map.strict), clock_trouble(name, survey.replies)
     status = NodeStatus(
@@ -173,7 +190,7 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
         server.url,
         server.weight,
         server.zone,
-        _waiting(map) if name in diagnosis.waiting else diagnosis.unusable.get(name, UNMARKED),
+        AWAY_TOO_LONG if _is_aged(survey, name) else diagnosis.unusable.get(name, UNMARKED),
         trouble="; ".join(filter(None, troubles)),
         synced=reply.run_id == SYNCED,
         evicts=reply.evicts,

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from ..._util.messages import get_logger
-from ..data.ages import clock_trouble
-from ..data.marker import NEW, unpack
+from ..data.marker import EMPTY, NEW, NodeMarker, unpack
 from ..data.requests import ProbeReply
 from ..transport.node_health import PROBE_S
 from .access import StoreAccess
 from .beats import put_back
-from .diagnosis import DELIVER, FOUND, JOIN, MISSED, Diagnosis, diagnose
+from .diagnosis import DELIVER, FOUND, JOIN, MISSED, Diagnosis, diagnose, reachable
 from .eviction import eviction_trouble
-from .probing import ProbeMemory, barred, probe_all
+from .probing import ProbeMemory, barred, clock_trouble, probe_all
 
 log = get_logger("holdfast.store")
 
@@ -39,6 +38,11 @@ class NodeSurvey:
         """The nodes of the store that answered the last probe, and accept writes."""
         return [name for name in self.diagnosis.markers if not self.replies[name].refuses]
 
+    @property
+    def reachable(self) -> dict[str, NodeMarker]:
+        """The markers of the nodes that are `writable`, or only full."""
+        return reachable(self.replies, self.diagnosis.markers)
+
     async def probe(self) -> None:
         """Probe all nodes, and diagnose what they need."""
         access, health = self._access, self._access.health
@@ -53,7 +57,8 @@ class NodeSurvey:
             if reply.refuses:
                 health.refused_write(name)
         self.probed_at = now = access.now()
-        health.ages.learn(access.map, replies)
+        health.ahead_ms.update((name, reply.now_ms - access.now_ms()) for name, reply in replies.items())
+        health.generations.update((name, reply.floor.generation) for name, reply in replies.items())
         diagnosis = diagnose(access.map, replies, self._memory.history(access.map, now))
         if not self._may_create_store and access.map.is_static:
             needs = [need for need in diagnosis.needs if (need.what, need.detail) not in FOUNDING]
@@ -64,8 +69,10 @@ class NodeSurvey:
             health.barred = barred(diagnosis)
             if access.map.is_static and access.map.strict:
                 health.incarnations = self._memory.incarnations
-        for name in diagnosis.markers:
+        for name, marker in diagnosis.markers.items():
             health.probe_answered(name)
+            if marker.state != EMPTY:
+                health.lags(name, marker.compared_ms)
         for need in diagnosis.needs:
             if need.what in (DELIVER, MISSED):
                 # Each probe extends this until the node has caught up. Three intervals leave room for a late probe.

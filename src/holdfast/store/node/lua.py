@@ -4,6 +4,7 @@ All Redis keys of a store begin with ``holdfast:store:NAME:``, with colons in th
 one of these:
 
 - ``node``: the `NodeMarker`.
+- ``floor``: the `NodeFloor`.
 - ``beats``: a Redis hash from the names of this node and of some others to their `NodeBeat`.
 - ``00ff:KEY``: the record of a user's key. Here 00ff is the key's partition number, in hex.
 - ``expiring``: a sorted set of the keys with large values that expire, by the time at which each may be freed.
@@ -29,7 +30,6 @@ from ..data.requests import MOST_HINTS, MOST_TURNS
 NUMBERS = (
     f"local LAYOUT, RECORDS, HEAD = '{marker.LAYOUT.decode()}', {record.LAYOUT}, {record.HEAD_BYTES}\n"
     f"local MOST_HINTS, MOST_TURNS = {MOST_HINTS}, {MOST_TURNS}\n"
-    f"local HELD = {record.HELD_MS}\n"
     f"local GRACE = {record.GRACE_MS}\nlocal SMALL = {record.SMALL_BYTES}\nlocal FREED_AFTER = {record.FREED_AFTER_MS}"
 )
 
@@ -39,11 +39,12 @@ EXPIRING = r"""
 local function cut_off(key, now, least)
   local call = redis.call
   local head, left = call('GETRANGE', key, 0, HEAD - 1), call('PTTL', key)
-  if left > 0 and string.byte(head) == RECORDS and call('STRLEN', key) > least then
+  if string.byte(head) == RECORDS and call('STRLEN', key) > least then
     local flags, _, _, _, expires = struct.unpack('>BI8I8I8I8', head, 2)
-    if flags % 2 == 0 and expires <= now then
+    if flags % 2 == 0 and expires > 0 and expires <= now then
       call('DEL', key) -- after a DEL, a server that is out of memory accepts the SET as well
-      call('SET', key, string.char(RECORDS, flags + 1) .. string.sub(head, 3, flags < 2 and 34 or HEAD), 'PX', left)
+      call('SET', key, string.char(RECORDS, flags + 1) .. string.sub(head, 3, flags < 2 and 34 or HEAD))
+      if left >= 0 then call('PEXPIRE', key, string.format('%.0f', left)) end
     end
   end
 end
@@ -55,31 +56,25 @@ local function free_expired(prefix, now, most)
   for _, name in ipairs(due) do cut_off(prefix .. name, now, SMALL) end
 end
 
--- Store a value that expires, or a tombstone. It is kept for another GRACE ms, so that all replicas learn of it.
--- `held` is as in `Record.kept_until_ms`, and `freed` is `Record.freed_at_ms`.
--- The last argument of a write has `WriteRecords.is_cache` and `now_ms`.
-local function write_ending(key, data)
+-- Store a value that expires, or a tombstone. `sent` is the sender's time. See `Record.cached_until_ms`, and
+-- `Record.freed_at_ms`. In a cache, a value needs a tombstone only while the record that it replaces could live.
+local function write_ending(key, data, is_cache, sent)
   local call, time = redis.call, redis.call('TIME')
   local now, prefix = time[1] * 1000 + math.floor(time[2] / 1000), string.sub(KEYS[1], 1, -5)
   local flags, _, counter, writer, expires = struct.unpack('>BI8I8I8I8', data, 2)
   local index, name = prefix .. 'expiring', string.sub(key, #prefix + 1)
-  local keep_ms = math.max(expires - now, 0) + GRACE
-  local compared = tonumber(string.match(call('GET', KEYS[1]), ' (%d+)$'))
-  local held = expires > 0 and now - compared <= GRACE / 2 and HELD or 0
+  local keep_ms = math.max(FREED_AFTER, expires - (sent > 0 and sent or now) + GRACE)
+  local freed = expires + math.max(0, math.min(GRACE, now - math.max(sent, math.floor(counter / 1000)))) + FREED_AFTER
   if flags % 2 == 1 then
     call('DEL', key) -- after a DEL, a server that is out of memory accepts the SET as well
     redis.pcall('ZREM', index, name)
-    return call('SET', key, data, 'PX', string.format('%.0f', keep_ms + held))
+  elseif is_cache then
+    local former_ms = call('PTTL', key) -- -1 is for ever, and -2 for no key
+    if former_ms ~= -1 then keep_ms = math.min(keep_ms, math.max(former_ms, freed - now, FREED_AFTER)) end
   end
-  local kind, sent = string.match(ARGV[#ARGV - 1], '^(%a*) (%d+)$')
-  sent = math.max(tonumber(sent or 0), math.floor(counter / 1000))
-  local freed = expires + math.max(0, math.min(GRACE, now - sent)) + FREED_AFTER
-  if kind ~= 'cache' then keep_ms = keep_ms + held end
-  local former_ms = kind == 'cache' and call('PTTL', key) or -1 -- -1 is for ever, and -2 for no key
-  if former_ms ~= -1 then keep_ms = math.min(keep_ms, math.max(former_ms, freed - now, FREED_AFTER)) end
-  local is_listed = #data > SMALL and now + keep_ms > freed + FREED_AFTER
+  local is_listed = flags % 2 == 0 and #data > SMALL and (not is_cache or now + keep_ms > freed + FREED_AFTER)
   if is_listed then free_expired(prefix, now, 4) end
-  call('SET', key, data, 'PX', string.format('%.0f', keep_ms))
+  if is_cache then call('SET', key, data, 'PX', string.format('%.0f', keep_ms)) else call('SET', key, data) end
   if is_listed then
     redis.pcall('ZADD', index, string.format('%.0f', freed), name)
     if writer % 16 == 0 then -- a server that evicts keys leaves their entries behind
@@ -128,6 +123,21 @@ local function admit()
   return state, incarnation, compared
 end
 
+local FLOOR = KEYS[1] and string.sub(KEYS[1], 1, -5) .. 'floor'
+
+local function write_floor(data)
+  call('DEL', FLOOR) -- after a DEL, a server that is out of memory accepts the SET as well
+  call('SET', FLOOR, data)
+  return data
+end
+
+-- Raise the node's generation to the given one, and return its floor.
+local function adopt(generation)
+  local data = call('GET', FLOOR) or '0 0'
+  local least, own, without = string.match(data, '^(%d+) (%d+)(.*)$')
+  return tonumber(own) < tonumber(generation) and write_floor(least .. ' ' .. generation .. without) or data
+end
+
 -- Compare the stamps at these positions of two strings. Return -1 if the left one is lower, 0 or 1.
 local function compare(left, left_at, right, right_at)
   local a, b, c = unpack('>I8I8I8', left, left_at)
@@ -167,17 +177,12 @@ local function highest_of(data)
   return string.sub(data, 3, 26)
 end
 
-local function write(key, data)
+local function write(key, data, is_cache, sent)
   if unpack('>I8', data, 27) > 0 or string.byte(data, 2) % 2 == 1 then
-    write_ending(key, data)
+    write_ending(key, data, is_cache, sent or 0)
   else
     call('SET', key, data)
   end
-end
-
--- Purge a record that ended before the time `before`, unless a late copy or a renewal has prolonged its grace.
-local function purge(key, expires, before)
-  if expires > 0 and expires < before and call('PTTL', key) <= HELD then redis.pcall('DEL', key) end
 end
 
 local function head_of(key)

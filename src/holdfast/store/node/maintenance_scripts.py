@@ -10,7 +10,7 @@ local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fail
 local refuses = type(tried) == 'table' and tried.err or ''
 local prefix, now, is_full = string.sub(KEYS[1], 1, -5), milliseconds(), string.find(refuses, 'OOM')
 free_expired(prefix, now, 1000)
--- A full server frees small values too, until it has seen all keys. It is not repaired, so it purges by time alone.
+-- A full server frees small values too, until it has seen all keys.
 local cursor = call('GET', prefix .. 'swept') or '0'
 if is_full or cursor ~= '0' and refuses == '' then
   local page = call('SCAN', cursor, 'COUNT', 1000)
@@ -18,7 +18,6 @@ if is_full or cursor ~= '0' and refuses == '' then
     if string.sub(key, 1, #prefix) == prefix and string.find(key, '^%x%x%x%x:', #prefix + 1) then
       local head = head_of(key)
       local expires = not other_layout(head) and unpack('>I8', head, 27) or 0
-      if is_full then purge(key, expires, now - GRACE) end
       if expires > 0 and expires <= now then cut_off(key, math.min(now, tonumber(ARGV[3])) - FREED_AFTER, 34) end
     end
   end
@@ -37,7 +36,7 @@ local is_tight = evicts == 'noeviction' and limit and limit ~= '0'
   and tonumber(string.match(memory, 'used_memory:(%d+)') or 0) > 0.9 * limit
 if limit == '0' or evicts == 'noeviction' then evicts = '' end
 local reply = {marker, string.format('%.0f', milliseconds()), run, refuses, up, evicts or '', process,
-  call('HGETALL', KEYS[4]), (is_full or is_tight) and 1 or 0}
+  call('HGETALL', KEYS[4]), (is_full or is_tight) and 1 or 0, adopt(0)}
 for _, node in ipairs(call('SMEMBERS', KEYS[2])) do
   if call('EXISTS', ARGV[1] .. node) == 1 then
     reply[#reply + 1] = node
@@ -70,6 +69,8 @@ if data then
   if of == run or store ~= ARGV[1] then return data end
   if tonumber(known) > tonumber(epoch) then epoch = known end
   compared = before
+else
+  adopt(1)
 end
 return write_marker(ARGV[1], epoch, ARGV[3], ARGV[4], run, compared)
 """)
@@ -82,37 +83,37 @@ if incarnation ~= ARGV[3] then return 0 end
 if ARGV[5] ~= '' then incarnation = ARGV[5] end
 if ARGV[6] ~= '' then compared = string.format('%.0f', math.max(0, milliseconds() - ARGV[6])) end
 write_marker(ARGV[1], ARGV[2], ARGV[4], incarnation, run, compared)
+if ARGV[4] == 'serving' then adopt(1) end
+return 1
+""")
+
+# KEYS: the marker. ARGV: the fields of `RaiseFloor`.
+RAISE_FLOOR = script(r"""
+local state, incarnation = admit()
+if not state then return incarnation end
+if incarnation ~= ARGV[3] or adopt(0) ~= ARGV[4] then return 0 end
+write_floor(ARGV[5])
 return 1
 """)
 
 # ARGV: the cursor, the page size, a pattern for the keys, the length of their prefix, how many bytes of each record to
-# read (0 for all), then `SumRecords.renews` and `purges_before_ms`.
+# read (0 for all), then `ScanRecords.ended_ms` or `SumRecords.is_cache`.
 _SCAN = r"""
 local page = call('SCAN', ARGV[1], 'MATCH', ARGV[3], 'COUNT', ARGV[2])
 local from, last = tonumber(ARGV[4]) + 1, tonumber(ARGV[5]) - 1
-local overdue = milliseconds() - GRACE
-local purges_before = math.min(overdue + 1, tonumber(ARGV[7]))
-
-local function read(key)
-  local data = call('GETRANGE', key, 0, last)
-  if data == '' then return nil end
-  local expires = unpack('>I8', data, 27)
-  if ARGV[6] ~= '1' then
-    purge(key, expires, purges_before)
-  elseif expires > 0 and expires < overdue + GRACE * 0.75 then
-    call('PEXPIRE', key, string.format('%.0f', GRACE + HELD))
-  end
-  return not (expires > 0 and expires <= overdue) and data
-end
 """
 
 SCAN_RECORDS = script(
     _SCAN
     + r"""
-local reply = {page[1]}
+local reply, by = {page[1]}, tonumber(ARGV[6])
+local function has_ended(data)
+  local flags, _, _, _, expires = unpack('>BI8I8I8I8', data, 2)
+  return expires > 0 and expires <= by or expires == 0 and flags % 2 == 1
+end
 for _, key in ipairs(page[2]) do
-  local data = read(key)
-  if data then
+  local data = call('GETRANGE', key, 0, last)
+  if data ~= '' and (by == 0 or other_layout(data) or has_ended(data)) then
     reply[#reply + 1] = string.sub(key, from)
     reply[#reply + 1] = data
   end
@@ -124,10 +125,17 @@ return reply
 SUM_RECORDS = script(
     _SCAN
     + r"""
-local sums, reply = {}, {page[1]}
+local sums, reply, overdue = {}, {page[1]}, milliseconds() - GRACE
 for _, key in ipairs(page[2]) do
-  local data = read(key)
-  if data and compare(data, 3, NONE, 1) > 0 then
+  local data = head_of(key)
+  local expires = unpack('>I8', data, 27)
+  if ARGV[6] == '0' then
+    if call('PTTL', key) >= 0 then call('PERSIST', key) end
+  elseif expires > 0 and expires <= overdue then
+    call('DEL', key)
+    data = ABSENT
+  end
+  if compare(data, 3, NONE, 1) > 0 then
     local partition = string.sub(key, from, from + 3)
     local digest = redis.sha1hex(string.sub(key, from + 5) .. string.sub(data, 3, 26))
     sums[partition] = ((sums[partition] or 0) + tonumber(string.sub(digest, 1, 12), 16)) % 2^48
@@ -158,7 +166,7 @@ end
 return dropped
 """)
 
-# KEYS: the marker, the records. ARGV: the origin, a stamp for each record, `keeps_promises`, the incarnation.
+# KEYS: the marker, the records. ARGV: the origin, a stamp for each record, the incarnation.
 DROP_RECORDS = script(r"""
 local state, incarnation = admit()
 if not state then return incarnation end
@@ -166,11 +174,27 @@ if ARGV[#ARGV - 1] ~= '' and ARGV[#ARGV - 1] ~= incarnation then return 0 end
 local dropped = 0
 for i = 2, #KEYS do
   local data = call('GETRANGE', KEYS[i], 0, HEAD - 1)
-  if data ~= '' and compare(ARGV[#ARGV - 2] == '1' and highest_of(data) or string.sub(data, 3), 1, ARGV[i + 1], 1) <= 0
-  then
+  if data ~= '' and compare(data, 3, ARGV[i + 1], 1) <= 0 then
     dropped = dropped + call('DEL', KEYS[i])
     redis.pcall('ZREM', string.sub(KEYS[1], 1, -5) .. 'expiring', string.sub(KEYS[i], #KEYS[1] - 3))
   end
 end
 return dropped
+""")
+
+# KEYS: the marker, the records. ARGV: the origin, the generation, and for each record its stamp and its highest stamp.
+PURGE_RECORDS = script(r"""
+local state, refusal = admit()
+if not state then return refusal end
+if string.match(adopt(0), '^%d+ (%d+)') ~= ARGV[3] then return 0 end
+local purged = 0
+for i = 2, #KEYS do
+  local data = head_of(KEYS[i])
+  local stamp, highest = string.sub(data, 3, 26), highest_of(data)
+  if stamp .. highest == ARGV[i + 2] then
+    purged = purged + 1
+    if stamp == NONE then call('DEL', KEYS[i]) else write(KEYS[i], with_fence(ABSENT, highest)) end
+  end
+end
+return purged
 """)

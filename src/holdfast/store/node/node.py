@@ -12,14 +12,15 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 from ..data import beat as beats
+from ..data import floor as floors
 from ..data import marker as markers
 from ..data import record as records
-from ..data.marker import SYNCED, NodeMarker
+from ..data.floor import NodeFloor
+from ..data.marker import SERVING, SYNCED, NodeMarker
 from ..data.record import (
     FENCED,
     GRACE_MS,
     HEAD_BYTES,
-    HELD_MS,
     KEPT,
     NONE,
     SMALL_BYTES,
@@ -30,6 +31,7 @@ from ..data.record import (
     stored_key,
 )
 from ..data.requests import (
+    BELOW_FLOOR,
     CLIENT_OUTDATED,
     FOREIGN,
     MOST_HINTS,
@@ -46,7 +48,9 @@ from ..data.requests import (
     NodeRequest,
     ProbeNode,
     ProbeReply,
+    PurgeRecords,
     RaiseFence,
+    RaiseFloor,
     ReadHints,
     ReadRecords,
     ReadValues,
@@ -68,13 +72,13 @@ RECORDS, EXPIRING, ITSELF, BEATS, TURNS, HINTS = "records", "expiring", "node", 
 
 - `RECORDS`: the users' keys and values.
 - `EXPIRING`: for each large value that expires, when it may be replaced by a tombstone.
-- `ITSELF`: the marker.
+- `ITSELF`: the marker and the floor.
 - `BEATS`: its own `NodeBeat`, and copies of those of other nodes.
 - `TURNS`: the queues of clients that wait to update a key.
 - `HINTS`, followed by a node's name: the hints for that node.
 """
 
-_MARKER = b"node"
+_MARKER, _FLOOR = b"node", b"floor"
 _SUM_BITS = 48
 _SUMMED = struct.Struct(">3Q")
 
@@ -146,7 +150,7 @@ class StoreNode:
             return NodeRefusal(UNKNOWN_NODE)
         size = HEAD_BYTES if request.heads else None
         found = [self._storage.get(RECORDS, stored_key(key)) for key in request.keys]
-        return RecordsReply(marker, [records.unpack(data and data[:size]) for data in found])
+        return RecordsReply(marker, [records.unpack(data and data[:size]) for data in found], self._floor())
 
     def _read_values(self, request: ReadValues) -> ValuesReply | NodeRefusal:
         reply = self._read_records(ReadRecords(()))
@@ -159,13 +163,17 @@ class StoreNode:
         marker = self._admit(request.origin)
         if isinstance(marker, NodeRefusal):
             return marker
+        if not request.records:
+            self._adopt(request.generation)
+        elif not request.is_cache and request.generation < self._floor().least:
+            return NodeRefusal(BELOW_FLOOR)
         outcomes: list[str] = []
         highest: list[WriteStamp | None] = []
         for key, new in request.records:
             old = self._record(key)
             outcome, record = records.accept(old, new)
             if record is not old:
-                self._write(key, record, marker, request.now_ms)
+                self._write(key, record, request.now_ms, is_cache=request.is_cache)
             outcomes.append(outcome)
             highest.append(None if outcome == KEPT else record.highest)
         return WriteReply(marker.state, outcomes, highest)
@@ -177,10 +185,10 @@ class StoreNode:
         old = self._record(request.key)
         outcome, record = records.promise(old, request.fence)
         if record is not old:
-            self._write(request.key, record, marker)
+            self._write(request.key, record)
         elif outcome == FENCED:
             record = record.without_value()
-        return FenceReply(marker.state, outcome, record, marker.compared_ms)
+        return FenceReply(marker.state, outcome, record, self._adopt(request.generation))
 
     def _take_turn(self, request: TakeTurn) -> int:
         client, now_ms = request.client, self._now_ms()
@@ -231,7 +239,9 @@ class StoreNode:
         _, rows = self._storage.scan(BEATS, 0, self._storage.count(BEATS) + 1)
         kept = {node.decode(): beats.unpack(data) for node, data in rows}
         marker = self._storage.get(ITSELF, _MARKER)
-        return ProbeReply(marker, hinted, self._now_ms(), self.run_id, process=self.process, beats=kept)
+        return ProbeReply(
+            marker, hinted, self._now_ms(), self.run_id, process=self.process, beats=kept, floor=self._floor()
+        )
 
     def _keep_beats(self, request: KeepBeats) -> bool | NodeRefusal:
         marker = self._admit(request.origin)
@@ -254,6 +264,8 @@ class StoreNode:
             if marker.run_id == self.run_id or marker.store != store:
                 return data
             epoch, compared_ms = max(epoch, marker.epoch), marker.compared_ms
+        else:
+            self._adopt(1)
         return self._write_marker(
             NodeMarker(store, epoch, request.state, request.incarnation, self.run_id, compared_ms)
         )
@@ -267,31 +279,37 @@ class StoreNode:
         incarnation = request.new_incarnation or request.incarnation
         compared_ms = marker.compared_ms if request.age_ms is None else max(0, self._now_ms() - request.age_ms)
         self._write_marker(marker._replace(state=request.state, incarnation=incarnation, compared_ms=compared_ms))
+        if request.state == SERVING:
+            self._adopt(1)
+        return True
+
+    def _raise_floor(self, request: RaiseFloor) -> bool | NodeRefusal:
+        marker = self._admit(request.origin)
+        if isinstance(marker, NodeRefusal):
+            return marker
+        if (marker.incarnation, self._floor()) != (request.incarnation, request.present):
+            return False
+        self._storage.put(ITSELF, _FLOOR, request.raised.pack(), 0)
         return True
 
     def _scan_records(self, request: ScanRecords) -> ScanReply:
         page = self._page(RECORDS, request.cursor, request.limit, HEAD_BYTES if request.heads else None)
-        if not request.prefix:
-            return page
-        return page._replace(records=[found for found in page.records if found[0].key.startswith(request.prefix)])
+        found = [(key, record) for key, record in page.records if key.key.startswith(request.prefix)]
+        if request.ended_ms:
+            found = [(key, record) for key, record in found if record.has_ended(request.ended_ms)]
+        return ScanReply(page.cursor, found)
 
     def _sum_records(self, request: SumRecords) -> SumReply:
-        storage, now_ms = self._storage, self._now_ms()
-        for name, data in list(storage.scan(RECORDS, request.cursor, request.limit)[1]):
-            head = records.unpack(data[:HEAD_BYTES])
-            if request.renews:
-                if 0 < head.expires_ms < now_ms - GRACE_MS // 4:
-                    storage.put(RECORDS, name, data, now_ms + GRACE_MS + HELD_MS)
-            elif (
-                head.is_overdue(now_ms)
-                and head.expires_ms < request.purges_before_ms
-                and storage.until_ms(RECORDS, name) <= now_ms + HELD_MS
-            ):
-                storage.drop(RECORDS, name)
-        cursor, found = self._page(RECORDS, request.cursor, request.limit, HEAD_BYTES)
+        storage, overdue_ms = self._storage, self._now_ms() - GRACE_MS
+        cursor, found = storage.scan(RECORDS, request.cursor, request.limit)
         sums: dict[int, int] = {}
-        for (partition, key), head in found:
-            if head.stamp != NONE:
+        for name, data in list(found):
+            (partition, key), head = record_key(name), records.unpack(data[:HEAD_BYTES])
+            if not request.is_cache and storage.until_ms(RECORDS, name):
+                storage.put(RECORDS, name, data, 0)
+            if request.is_cache and 0 < head.expires_ms <= overdue_ms:
+                storage.drop(RECORDS, name)
+            elif head.stamp != NONE:
                 sums[partition] = (sums.get(partition, 0) + summand(key, head.stamp)) % (1 << _SUM_BITS)
         return SumReply(cursor, sums)
 
@@ -305,10 +323,22 @@ class StoreNode:
         marker = self._admit(request.origin)
         if isinstance(marker, NodeRefusal):
             return marker
-        stamps = request.records if request.incarnation in ("", marker.incarnation) else ()
-        if request.keeps_promises:
-            stamps = [(key, stamp) for key, stamp in stamps if self._record(key).fence <= stamp]
-        return self._drop(RECORDS, stamps)
+        return self._drop(RECORDS, request.records if request.incarnation in ("", marker.incarnation) else ())
+
+    def _purge_records(self, request: PurgeRecords) -> int | NodeRefusal:
+        marker = self._admit(request.origin)
+        if isinstance(marker, NodeRefusal):
+            return marker
+        purged = 0
+        for key, stamp, highest in request.records if request.generation == self._floor().generation else ():
+            record = self._record(key)
+            if (record.stamp, record.highest) == (stamp, highest):
+                purged += 1
+                if stamp == NONE:
+                    self._storage.drop(RECORDS, stored_key(key))
+                else:
+                    self._write(key, Record(NONE, None, 0, highest))
+        return purged
 
     def _admit(self, origin: RequestOrigin) -> NodeMarker | NodeRefusal:
         """Return the marker, or refuse another store's request, an earlier epoch's, or any after a loss of data."""
@@ -332,26 +362,32 @@ class StoreNode:
         self._storage.put(ITSELF, _MARKER, data, 0)
         return data
 
+    def _floor(self) -> NodeFloor:
+        return floors.unpack(self._storage.get(ITSELF, _FLOOR))
+
+    def _adopt(self, generation: int) -> NodeFloor:
+        floor = self._floor()
+        if floor.generation < generation:
+            floor = floor._replace(generation=generation)
+            self._storage.put(ITSELF, _FLOOR, floor.pack(), 0)
+        return floor
+
     def _record(self, key: RecordKey) -> Record:
         return records.unpack(self._storage.get(RECORDS, stored_key(key)))
 
-    def _write(self, key: RecordKey, record: Record, marker: NodeMarker, sent_ms: int = 0) -> None:
+    def _write(self, key: RecordKey, record: Record, sent_ms: int = 0, *, is_cache: bool = False) -> None:
         name, data, now_ms = stored_key(key), record.pack(), self._now_ms()
         is_listed = record.value is not None and record.expires_ms > 0 and len(data) > SMALL_BYTES
         if is_listed:
             self.free_expired(4)
-        until_ms = record.kept_until_ms(now_ms, marker.compared_ms)
+        until_ms = record.cached_until_ms(now_ms, sent_ms) if is_cache else 0
         self._storage.put(RECORDS, name, data, until_ms)
         if is_listed:
             self._storage.put(EXPIRING, name, b"%d" % record.freed_at_ms(now_ms, sent_ms), until_ms)
 
     def _page(self, space: str, cursor: int, limit: int, size: int | None) -> ScanReply:
         cursor, found = self._storage.scan(space, cursor, limit)
-        now_ms = self._now_ms()
-        page = [(record_key(key), records.unpack(data[:size])) for key, data in found]
-        if space == RECORDS:
-            page = [(key, record) for key, record in page if not record.is_overdue(now_ms)]
-        return ScanReply(cursor, page)
+        return ScanReply(cursor, [(record_key(key), records.unpack(data[:size])) for key, data in found])
 
     def _drop(self, space: str, stamps: Sequence[tuple[RecordKey, WriteStamp]]) -> int:
         dropped = 0
@@ -375,6 +411,8 @@ _HANDLERS: dict[type[NodeRequest], Callable[[StoreNode, Any], Any]] = {
     KeepBeats: StoreNode._keep_beats,  # pyright: ignore[reportPrivateUsage]
     JoinStore: StoreNode._join,  # pyright: ignore[reportPrivateUsage]
     ChangeState: StoreNode._change_state,  # pyright: ignore[reportPrivateUsage]
+    RaiseFloor: StoreNode._raise_floor,  # pyright: ignore[reportPrivateUsage]
+    PurgeRecords: StoreNode._purge_records,  # pyright: ignore[reportPrivateUsage]
     ScanRecords: StoreNode._scan_records,  # pyright: ignore[reportPrivateUsage]
     SumRecords: StoreNode._sum_records,  # pyright: ignore[reportPrivateUsage]
     ReadHints: StoreNode._read_hints,  # pyright: ignore[reportPrivateUsage]

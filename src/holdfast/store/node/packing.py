@@ -10,6 +10,7 @@ from typing import Any
 from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, reply_or_error
 from ..._transport.redis.script import Script
 from ..data import beat as beats
+from ..data import floor as floors
 from ..data import record as records
 from ..data.record import FENCED, HEAD_BYTES, KEPT, NEWER, WriteStamp, record_key, stored_key
 from ..data.requests import (
@@ -25,7 +26,9 @@ from ..data.requests import (
     PackedRequest,
     ProbeNode,
     ProbeReply,
+    PurgeRecords,
     RaiseFence,
+    RaiseFloor,
     ReadHints,
     ReadRecords,
     ReadValues,
@@ -83,25 +86,30 @@ def _origin(origin: RequestOrigin) -> tuple[bytes, bytes]:
 
 def _read_records(prefix: bytes, request: ReadRecords) -> PackedRequest:
     keys = [prefix + stored_key(key) for key in request.keys]
-    marker = prefix + b"node"
     if request.heads:
         bodies = [_READ_HEAD % (len(key), key) for key in keys]
-        # The marker is read last: if it is missing, the node was wiped, and the earlier results cannot be trusted.
-        return PackedRequest((*bodies, b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(marker), marker)), _parse_heads)
-    body = b"*%d\r\n$4\r\nMGET\r\n%b" % (len(keys) + 2, b"".join(map(bulk, (*keys, marker))))
-    return PackedRequest((body,), _parse_records)
+        # The floor is read first, and the marker last: if that is missing, the node was wiped, and the earlier results
+        # cannot be trusted.
+        return PackedRequest((_get(prefix + b"floor"), *bodies, _get(prefix + b"node")), _parse_heads)
+    keys = [prefix + b"floor", *keys, prefix + b"node"]
+    return PackedRequest((b"*%d\r\n$4\r\nMGET\r\n%b" % (len(keys) + 1, b"".join(map(bulk, keys))),), _parse_records)
+
+
+@lru_cache(maxsize=32)
+def _get(key: bytes) -> bytes:
+    return b"*2\r\n$3\r\nGET\r\n" + bulk(key)
 
 
 def _parse_heads(replies: Sequence[Any]) -> Any:
     for reply in replies:
         if type(reply) is ErrorReply:
             return reply_or_error(reply)
-    return RecordsReply(replies[-1], list(map(records.unpack, replies[:-1])))
+    return RecordsReply(replies[-1], list(map(records.unpack, replies[1:-1])), floors.unpack(replies[0]))
 
 
 def _parse_records(replies: Sequence[Any]) -> Any:
     reply = reply_or_error(replies[0])
-    return reply if isinstance(reply, Exception) else RecordsReply(reply[-1], list(map(records.unpack, reply[:-1])))
+    return reply if isinstance(reply, Exception) else _parse_heads(reply)
 
 
 def _read_values(prefix: bytes, request: ReadValues) -> PackedRequest:
@@ -122,7 +130,7 @@ def _write_records(prefix: bytes, request: WriteRecords) -> PackedRequest:
     for key, record in request.records:
         keys.append(prefix + stored_key(key))
         args.append(record.pack())
-    args.append(b"%b %d" % (b"cache" * request.is_cache, request.now_ms))
+    args += (b"" if request.is_cache else b"%d" % request.generation, b"%d" % request.now_ms)
     return _script_call(scripts.WRITE_RECORDS, keys, args, _parse_write)
 
 
@@ -144,12 +152,12 @@ def _kept_in(state: bytes) -> WriteReply:
 
 
 def _raise_fence(prefix: bytes, request: RaiseFence) -> PackedRequest:
-    args = (*_origin(request.origin), _STAMP.pack(*request.fence))
+    args = (*_origin(request.origin), _STAMP.pack(*request.fence), b"%d" % request.generation)
     return _script_call(scripts.RAISE_FENCE, (prefix + b"node", prefix + stored_key(request.key)), args, _parse_fence)
 
 
 def _parse_fence(reply: Any) -> FenceReply:
-    return FenceReply(reply[0].decode(), _OUTCOMES[reply[1][0]], records.unpack(reply[2]), int(reply[3]))
+    return FenceReply(reply[0].decode(), _OUTCOMES[reply[1][0]], records.unpack(reply[2]), floors.unpack(reply[3]))
 
 
 def _take_turn(prefix: bytes, request: TakeTurn) -> PackedRequest:
@@ -181,7 +189,7 @@ def _probe(prefix: bytes, request: ProbeNode) -> PackedRequest:
 
 
 def _parse_probe(reply: Any) -> ProbeReply:
-    marker, now_ms, run_id, refuses, up_s, evicts, process, kept, is_tight, *hinted = reply
+    marker, now_ms, run_id, refuses, up_s, evicts, process, kept, is_tight, floor, *hinted = reply
     nodes = sorted(node.decode() for node in hinted)
     up_ms = int(up_s) * 1000 if up_s else None
     return ProbeReply(
@@ -195,6 +203,7 @@ def _parse_probe(reply: Any) -> ProbeReply:
         process.decode(),
         {node.decode(): beats.unpack(data) for node, data in zip(kept[::2], kept[1::2], strict=True)},
         bool(is_tight),
+        floors.unpack(floor),
     )
 
 
@@ -222,6 +231,11 @@ def _change_state(prefix: bytes, request: ChangeState) -> PackedRequest:
     return _script_call(maintenance_scripts.CHANGE_STATE, (prefix + b"node",), args, bool)
 
 
+def _raise_floor(prefix: bytes, request: RaiseFloor) -> PackedRequest:
+    args = (*_origin(request.origin), request.incarnation.encode(), request.present.pack(), request.raised.pack())
+    return _script_call(maintenance_scripts.RAISE_FLOOR, (prefix + b"node",), args, bool)
+
+
 def _scan(
     script: Script,
     prefix: bytes,
@@ -231,10 +245,10 @@ def _scan(
     parse: Callable[[Any], Any],
     *,
     begins: bytes = b"",
-    more: tuple[bytes, bytes] = (b"0", b"0"),
+    option: int,
 ) -> PackedRequest:
     pattern = b"%b%b:%b*" % (literal_pattern(prefix), b"[0-9a-f]" * 4, literal_pattern(begins))
-    args = (b"%d" % cursor, b"%d" % limit, pattern, b"%d" % len(prefix), b"%d" % size, *more)
+    args = (b"%d" % cursor, b"%d" % limit, pattern, b"%d" % len(prefix), b"%d" % size, b"%d" % option)
     return _script_call(script, (), args, parse)
 
 
@@ -253,6 +267,7 @@ def _scan_records(prefix: bytes, request: ScanRecords) -> PackedRequest:
         size,
         _parse_page,
         begins=request.prefix,
+        option=request.ended_ms,
     )
 
 
@@ -262,9 +277,14 @@ def _parse_page(reply: Any) -> ScanReply:
 
 
 def _sum_records(prefix: bytes, request: SumRecords) -> PackedRequest:
-    more = (b"%d" % request.renews, b"%d" % request.purges_before_ms)
     return _scan(
-        maintenance_scripts.SUM_RECORDS, prefix, request.cursor, request.limit, HEAD_BYTES, _parse_sums, more=more
+        maintenance_scripts.SUM_RECORDS,
+        prefix,
+        request.cursor,
+        request.limit,
+        HEAD_BYTES,
+        _parse_sums,
+        option=request.is_cache,
     )
 
 
@@ -288,8 +308,15 @@ def _drop_hints(prefix: bytes, request: DropHints) -> PackedRequest:
 def _drop_records(prefix: bytes, request: DropRecords) -> PackedRequest:
     keys = [prefix + stored_key(key) for key, _ in request.records]
     stamps = [_STAMP.pack(*stamp) for _, stamp in request.records]
-    args = (*_origin(request.origin), *stamps, b"%d" % request.keeps_promises, request.incarnation.encode())
+    args = (*_origin(request.origin), *stamps, request.incarnation.encode())
     return _script_call(maintenance_scripts.DROP_RECORDS, (prefix + b"node", *keys), args, int)
+
+
+def _purge_records(prefix: bytes, request: PurgeRecords) -> PackedRequest:
+    keys = [prefix + stored_key(key) for key, _, _ in request.records]
+    stamps = [_STAMP.pack(*stamp) + _STAMP.pack(*highest) for _, stamp, highest in request.records]
+    args = (*_origin(request.origin), b"%d" % request.generation, *stamps)
+    return _script_call(maintenance_scripts.PURGE_RECORDS, (prefix + b"node", *keys), args, int)
 
 
 _PACKERS: dict[type[NodeRequest], Callable[[bytes, Any], PackedRequest]] = {
@@ -304,6 +331,8 @@ _PACKERS: dict[type[NodeRequest], Callable[[bytes, Any], PackedRequest]] = {
     KeepBeats: _keep_beats,
     JoinStore: _join,
     ChangeState: _change_state,
+    RaiseFloor: _raise_floor,
+    PurgeRecords: _purge_records,
     ScanRecords: _scan_records,
     SumRecords: _sum_records,
     ReadHints: _read_hints,

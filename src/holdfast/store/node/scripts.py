@@ -10,22 +10,25 @@ from .lua import BASE, EXPIRING, NUMBERS, script
 _PLAIN_WRITE = r"""
 if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]
-  local layout, store, epoch, state, of =
-    string.match(call('GET', KEYS[1]) or '', '^([^ ]+) ([^ ]+) ([^ ]+) ([^ ]+) [^ ]+ ([^ ]+) ')
-  if layout == LAYOUT and store == ARGV[1] and epoch == ARGV[2] and of == ARGV[5] then
+  local node = call('MGET', KEYS[1], string.sub(KEYS[1], 1, -5) .. 'floor')
+  local layout, store, epoch, state, of = string.match(node[1] or '', '^([^ ]+) ([^ ]+) ([^ ]+) ([^ ]+) [^ ]+ ([^ ]+) ')
+  local is_cache = ARGV[4] == ''
+  if layout == LAYOUT and store == ARGV[1] and epoch == ARGV[2] and of == ARGV[6]
+    and (is_cache or tonumber(ARGV[4]) >= tonumber(string.match(node[2] or '0', '^%d+'))) then
     local stored = call('GETRANGE', KEYS[2], '0', '25')
     local token, counter, _, expires = unpack('>I8I8I8I8', new, 3)
     local format, flags, old_token, old_counter = RECORDS, 0, 0, 0
     if stored ~= '' then format = string.byte(stored) end
     if stored ~= '' and format == RECORDS then flags, old_token, old_counter = unpack('>BI8I8', stored, 2) end
     if format == RECORDS and flags < 2 and token == old_token and counter > old_counter then
-      if expires > 0 then write_ending(KEYS[2], new) else call('SET', KEYS[2], new) end
+      if expires > 0 then write_ending(KEYS[2], new, is_cache, tonumber(ARGV[5])) else call('SET', KEYS[2], new) end
       return state
     end
   end
 end
 """
 
+# ARGV: the origin, the records, the generation ('' in a cache), the sender's time.
 # Reply: the node's state, a letter for each record (kept, newer, fenced), and the highest stamp for each "n" or "f".
 WRITE_RECORDS = Script(
     NUMBERS,
@@ -35,10 +38,11 @@ WRITE_RECORDS = Script(
     r"""
 local state, refusal = admit()
 if not state then return refusal end
--- The same as `record.outlives`.
-local function outlives(later, ended)
-  local counter, _, old, _, ended_ms = unpack('>I8', later, 11), unpack('>I8I8I8I8', ended, 3)
-  return ended_ms > 0 and counter > old and counter > (ended_ms + GRACE / 2) * 1000
+local generation, sent = tonumber(ARGV[#ARGV - 2]), tonumber(ARGV[#ARGV - 1])
+if generation and #KEYS == 1 then
+  adopt(ARGV[#ARGV - 2])
+elseif generation and generation < tonumber(string.match(adopt(0), '^%d+')) then
+  return {'-', 'floor', ''}
 end
 local outcomes, reply = {}, {state, ''}
 for i = 2, #KEYS do
@@ -46,20 +50,19 @@ for i = 2, #KEYS do
   local wrong = other_layout(stored)
   if wrong then return wrong end
   local order = compare(new, 3, stored, 3)
-  if order < 0 and outlives(new, stored) or order > 0 and outlives(stored, new) then order = -order end
   local fence, own = fence_of(stored), fence_of(new)
   local raises = compare(own, 1, fence, 1) > 0
   if raises then fence = own end
   if order == 0 then
     outcomes[i - 1] = 'k'
-    if raises then write(KEYS[i], with_fence(call('GET', KEYS[i]) or ABSENT, fence)) end
+    if raises then write(KEYS[i], with_fence(call('GET', KEYS[i]) or ABSENT, fence), not generation, sent) end
   elseif fence_at(stored) and compare(new, 3, stored, 35) < 0 then
     outcomes[i - 1] = 'f'
   elseif order < 0 then
     outcomes[i - 1] = 'n'
   else
     outcomes[i - 1] = 'k'
-    write(KEYS[i], with_fence(new, fence))
+    write(KEYS[i], with_fence(new, fence), not generation, sent)
   end
   if outcomes[i - 1] ~= 'k' then reply[#reply + 1] = highest_of(stored) end
 end
@@ -68,24 +71,25 @@ return reply
 """,
 )
 
-# Reply: the node's state, "k" for promised or "f" for refused, the record, and compared_ms.
+# Reply: the node's state, "k" for promised or "f" for refused, the record, and the floor.
 RAISE_FENCE = script(r"""
-local state, refusal, compared = admit()
+local state, refusal = admit()
 if not state then return refusal end
+local floor = adopt(ARGV[4])
 local data, fence = call('GET', KEYS[2]), ARGV[3]
 if not data or data == '' then data = ABSENT end
 local wrong = other_layout(data)
 if wrong then return wrong end
-if compare(fence, 1, fence_of(data), 1) == 0 and compare(data, 3, fence, 1) <= 0 then
-  return {state, 'k', data, compared}
+if compare(fence, 1, fence_of(data), 1) == 0 and compare(data, 3, NONE, 1) > 0 and compare(data, 3, fence, 1) <= 0 then
+  return {state, 'k', data, floor}
 end
 local highest = highest_of(data)
 if compare(fence, 1, highest, 1) <= 0 then
-  return {state, 'f', string.sub(data, 1, fence_at(data) and HEAD or 34), compared}
+  return {state, 'f', string.sub(data, 1, fence_at(data) and HEAD or 34), floor}
 end
 data = with_fence(data, fence)
 write(KEYS[2], data)
-return {state, 'k', data, compared}
+return {state, 'k', data, floor}
 """)
 
 # ARGV: the client, and its entry's lifetime in ms if it is first in the queue, and otherwise.
@@ -98,6 +102,7 @@ end
 ahead = ahead or #queue
 if ahead < MOST_TURNS then
   queue[ahead + 1] = ARGV[1] .. ' ' .. string.format('%.0f', now + (ahead == 0 and ARGV[2] or ARGV[3]))
+  call('DEL', KEYS[1]) -- after a DEL, a server that is out of memory accepts the SET as well
   call('SET', KEYS[1], table.concat(queue, ' '), 'PX', ARGV[2])
 end
 return ahead

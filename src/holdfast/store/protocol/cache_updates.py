@@ -70,7 +70,7 @@ def update(
                 return None
             record = record._replace(fence=WriteStamp(stamp.token, stamp.counter + 1, 0))
             if (yield from _write_to(run, first, key, record)):
-                copies = _CopyTally(key, record, first)
+                copies = _CopyTally(key, record, first, run.generation)
                 yield from run.settle(copies)
                 if not copies.settled:
                     raise run.failed(OutcomeUnknown, "too few nodes have confirmed it", copies)
@@ -93,12 +93,14 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
     run.check_reachable([key], 1)
     while True:
         context.passed_over = frozenset(name for name in context.passed_over if not health.is_well(name))
-        skipped = context.passed_over.union(health.barred, filter(health.ages.is_outdated, names))
+        skipped = context.passed_over.union(health.barred)
         able = [name for name in names if name not in skipped] or names
         tally = _CopiesTally(key, able)
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
-        yield from context.begin(health.now() + wait_s).settle(tally)
+        reading = context.begin(health.now() + wait_s)
+        yield from reading.settle(tally)
         if tally.settled:
+            run.rest_on(reading)
             return able[0], tally.found[0]
         if len(able) == 1 or run.left_s <= 0:
             raise run.failed(Unavailable, "no node answered", tally)
@@ -107,7 +109,7 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
 
 def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> Operation[bool]:
     """Return whether the node accepted the record. Raise `OutcomeUnknown` if a reply was lost."""
-    tally = _NodeWrite(name, key, record)
+    tally = _NodeWrite(name, key, record, run.generation)
     yield from run.settle(tally)
     if tally.accepted is None or (tally.unknown and not tally.accepted):
         raise run.failed(
@@ -122,7 +124,7 @@ class _CopiesTally(ReadTally):
     hedges = False
 
     def __init__(self, key: RecordKey, names: Sequence[str]) -> None:
-        super().__init__([key])
+        super().__init__([key], precedes_write=True)
         self._names = names
         self._began = False
 
@@ -162,13 +164,13 @@ class _NodeWrite(QuorumTally):
     # Resending is the last resort, because it can leave the outcome unknown.
     patience = PATIENCE
 
-    def __init__(self, name: str, key: RecordKey, record: Record) -> None:
+    def __init__(self, name: str, key: RecordKey, record: Record, generation: int) -> None:
         super().__init__()
         # None until the node has answered.
         self.accepted: bool | None = None
         # Whether an earlier attempt got no reply. The node may have stored the value then, even if it refuses now.
         self.unknown = False
-        self._name, self._written = name, (key, record)
+        self._name, self._written, self._rests_on = name, (key, record), generation
         self._began_with: StoreMap | None = None
         self._unanswered = False
 
@@ -183,7 +185,8 @@ class _NodeWrite(QuorumTally):
             return {}
         self.unknown |= self._unanswered
         self._unanswered = True
-        return {self._name: (WriteRecords(self._map.origin, [self._written], not self._map.strict, self.now_ms()),)}
+        write = WriteRecords(self._map.origin, [self._written], not self._map.strict, self.now_ms(), self._rests_on)
+        return {self._name: (write,)}
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         reply = self._valid(name, replies[0])
@@ -205,8 +208,8 @@ class _NodeWrite(QuorumTally):
 class _CopyTally(WriteTally):
     """A write to the other replicas of a record that the primary has stored. The primary counts towards the quorum."""
 
-    def __init__(self, key: RecordKey, record: Record, first: str) -> None:
-        super().__init__([(key, record)])
+    def __init__(self, key: RecordKey, record: Record, first: str, generation: int) -> None:
+        super().__init__([(key, record)], generation)
         self._accepted_by = first
 
     def begin(self, map: StoreMap) -> None:

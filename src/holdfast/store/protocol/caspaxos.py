@@ -9,7 +9,8 @@ compares the newest record with the refused write:
 
 - If they are the same, the write has succeeded after all.
 - If the record is older, the write has not reached a quorum. The new fence keeps it from ever reaching one.
-- If the record is newer, it is impossible to tell whether the write took effect.
+- If the record is newer, it is impossible to tell whether the write took effect. The same holds if a floor has
+  risen above the write, since a newer record may have been purged.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ...errors import OutcomeUnknown, StaleToken, Unavailable
-from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp, newest_of
+from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp, newest_of
 from ..data.requests import Operation
 from .operation_run import OperationRun
 from .write_tallies import VoteCount
@@ -43,18 +44,20 @@ class ConditionalWrite:
         self.conflict = False
         # The stamps of earlier attempts that may have taken effect.
         self._tried: list[WriteStamp] = []
+        self._generation = 0  # of the first of them
 
     @property
     def may_be_stored(self) -> bool:
         """Whether a failed attempt may have left the value on some node."""
         return bool(self._tried)
 
-    def refused(self, stamp: WriteStamp, votes: VoteCount) -> None:
+    def refused(self, stamp: WriteStamp, votes: VoteCount, generation: int) -> None:
         """Note an attempt that missed its quorum. It may still take effect, and a retry must not write twice."""
         if not votes.nowhere:
+            self._generation = self._generation if self._tried else generation
             self._tried.append(stamp)
 
-    def may_replace(self, newest: Record) -> bool:
+    def may_replace(self, newest: Record, floor: int) -> bool:
         """Return False if the condition fails, or an earlier attempt has written the value.
 
         Raise `OutcomeUnknown` if an earlier attempt's outcome cannot be determined.
@@ -65,6 +68,11 @@ class ConditionalWrite:
             raise OutcomeUnknown(
                 "another client wrote the key at the same time, so the outcome of this write is unknown: "
                 "this client's value was either overwritten, or never written"
+            )
+        if self._tried and floor > self._generation:
+            raise OutcomeUnknown(
+                "the write took so long that the nodes no longer accept it, and its outcome is unknown: this "
+                "client's value was either deleted since, or never written"
             )
         self.conflict = self.expects is not None and not self.expects(newest)
         return not self.conflict
@@ -83,13 +91,18 @@ def read(
         # Raising only the token keeps the value's version. Several readers may use that same fence, which is safe
         # because each of them writes nothing with it but the value of that version.
         raised = seen._replace(token=token or 0)
-        keeps_version = raised > seen and raised >= highest
+        keeps_version = NONE < seen < raised and raised >= highest
         fence = raised if keeps_version else context.next_stamp(highest, token)
+        if token is not None and seen.is_copy and not keeps_version:
+            # What no application has written stays open to an import.
+            fence, keeps_version = fence._replace(writer=copy_writer(context.random())), True
         tally = yield from run.promise(key, fence)
         votes, known = tally.votes, list(tally.promised.values())
         if votes.won:
             newest, agreed = tally.newest
-            if agreed and token in (None, newest.stamp.token):
+            # A key without a value is written again in any case, so that it remembers the token for a whole grace.
+            is_live = newest.value_at(context.wall_ms()) is not None
+            if agreed and (token is None or (token == newest.stamp.token and is_live)):
                 return newest
             if not keeps_version or newest.stamp.version == seen.version:
                 rewritten = context.rewritten(newest, fence)
@@ -140,7 +153,7 @@ def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest:
         votes = tally.votes
         if votes.won:
             newest, agreed = tally.newest
-            if change.may_replace(newest):
+            if change.may_replace(newest, tally.floor.least):
                 record = Record(fence, change.value, change.expires_ms, fence)
             elif change.conflict and agreed and not change.may_be_stored:
                 return newest
@@ -151,7 +164,7 @@ def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest:
             else:
                 (votes,) = yield from run.write([(key, record)])
                 if not votes.won:
-                    change.refused(fence, votes)
+                    change.refused(fence, votes, run.generation)
             if votes.won:
                 return record
         yield from run.pause()

@@ -13,12 +13,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ...errors import OutcomeUnknown
 from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp, newest_of
 from ..data.requests import Operation
 from .operation_run import OperationRun
 
 WRITTEN, SAME, KEPT = "written", "same", "kept"
 """The outcomes of importing a key: it was stored, the store had that value, or the key was left alone."""
+
+PAST_MS = 900_000
+"""How far in the past the counter of an imported value lies."""
 
 SAME_EXPIRY_MS = 2000
 """By how much two expiry times may differ and count as the same. Redis reports only the remaining TTL."""
@@ -39,7 +43,7 @@ def copy_in(
     run: OperationRun, copies: Sequence[tuple[RecordKey, bytes | None, int]], rules: CopyRules
 ) -> Operation[list[str]]:
     """Import ``(key, value, expires_ms)`` tuples, and return their outcomes. None deletes an imported value."""
-    found = yield from run.read([key for key, _, _ in copies])
+    found = yield from run.read([key for key, _, _ in copies], precedes_write=True)
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())
     outcomes: list[str] = []
     sent: list[int] = []
@@ -50,14 +54,16 @@ def copy_in(
         if outcomes[-1] == WRITTEN:
             highest = highest_stamp(present.values())
             sent.append(index)
-            stamp = WriteStamp(highest.token, run.context.yielding_counter(highest), writer)
+            stamp = WriteStamp(highest.token, max(highest.counter + 1, (now_ms - PAST_MS) * 1000), writer)
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
         elif any(record.stamp != newest.stamp for record in present.values()):
             # The replicas differ, so the newest record is written back.
             sent.append(index)
             records.append((key, newest))
     if records and not rules.dry:
-        for index, votes in zip(sent, (yield from run.write(records)), strict=True):
+        for index, (_, record), votes in zip(sent, records, (yield from run.write(records)), strict=True):
+            if not votes.won and votes.highest == record.stamp:  # no later write is in its way, but a floor
+                raise OutcomeUnknown("the import of some keys took so long that the nodes no longer accept it")
             if outcomes[index] == WRITTEN and (votes.overtaken or not votes.won):
                 # Another client wrote the key meanwhile.
                 outcomes[index] = KEPT

@@ -13,18 +13,16 @@ from typing import Any, Final
 
 from ...placement.hashing import xxh64
 from ..data.map import StoreMap
-from ..data.marker import SERVING, unpack
+from ..data.marker import SERVING
 from ..data.record import unpack_value
 from ..data.requests import Answers, NodeRequests, Operation, ReadValues, Round, ValuesReply, all_answered
 from ..data.validation import K
 from ..transport.node_health import NodeHealth
+from .read_tally import unpack_marker
 from .register import RegisterProtocol
 
 MISSED: Final[Any] = object()
 """The result of a fast read that failed. The caller then does a regular read."""
-
-MOST_MARKERS = 64
-"""How many checked markers are remembered, to save parsing them. Each node's marker changes every few minutes."""
 
 
 class FastReads:
@@ -34,7 +32,6 @@ class FastReads:
         self._registers, self._health, self._spread = registers, health, spread
         self._map: StoreMap | None = None
         self._available = False
-        self._valid_markers: set[bytes] = set()
         self._first: dict[int, str] = {}
 
     @property
@@ -43,7 +40,6 @@ class FastReads:
         map = self._registers.map
         if map is not self._map:
             self._map, self._available = map, not map.moving
-            self._valid_markers.clear()
             self._first = _FirstNodes(map)
         return self._available
 
@@ -113,15 +109,10 @@ class FastReads:
         reply: Any = None if isinstance(answer, Exception) or not self._health.is_current(name) else answer[0]
         if type(reply) is not ValuesReply or reply.marker is None or map is not self._map:
             return None
-        if reply.marker not in self._valid_markers:
-            marker = unpack(reply.marker)
-            if (marker.store, marker.epoch, marker.state) != (map.store, map.epoch, SERVING):
-                return None
-            if len(self._valid_markers) >= MOST_MARKERS:
-                self._valid_markers.clear()
-            self._valid_markers.add(reply.marker)
-            self._health.ages.note(name, marker.compared_ms)
-        return None if name in self._health.ages.lagging else reply
+        marker = unpack_marker(reply.marker)
+        if (marker.store, marker.epoch, marker.state) != (map.store, map.epoch, SERVING):
+            return None
+        return reply if map.strict or not self._health.lags(name, marker.compared_ms) else None
 
 
 class _FirstNodes(dict[int, str]):

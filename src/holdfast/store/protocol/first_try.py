@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, TypeVar
 
+from ..data.floor import NO_FLOOR
 from ..data.map import StoreMap
 from ..data.marker import SERVING
 from ..data.record import KEPT, Record, RecordKey
 from ..data.requests import Answers, NodeRequests, ReadRecords, RecordsReply, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
-from .read_tally import ReadTally, unpack_marker
+from .read_tally import ReadTally, replies_needed, unpack_marker
 from .write_tallies import KeyedRecord, WriteTally
 
 T = TypeVar("T", ReadTally, WriteTally)
@@ -59,14 +60,16 @@ class FirstTry(Generic[T]):
 
 
 class FirstRead(FirstTry[ReadTally]):
-    """A read in a strict store. ``found`` and ``witnesses`` are as in a `ReadTally`."""
+    """A read in a strict store. The usual answers have the same ``floor``. ``found`` is as in a `ReadTally`."""
 
-    def __init__(self, map: StoreMap, health: NodeHealth, keys: Sequence[RecordKey], *, heads: bool) -> None:
-        (names,) = map.sets(keys[0].partition)
+    def __init__(
+        self, map: StoreMap, health: NodeHealth, keys: Sequence[RecordKey], *, heads: bool, precedes_write: bool
+    ) -> None:
+        (names,), needed = map.sets(keys[0].partition), replies_needed(map, precedes_write=precedes_write)
         self._request, self._incarnations = ReadRecords(keys, heads), health.incarnations
-        super().__init__(map, health, dict.fromkeys(names[: map.read], (self._request,)), map.read)
+        super().__init__(map, health, dict.fromkeys(names[:needed], (self._request,)), needed)
         self.found: dict[str, Record] = {}
-        self.witnesses: dict[str, int] = {}
+        self.floor, self._precedes_write = NO_FLOOR, precedes_write
 
     def hedge(self, answers: Answers) -> NodeRequests:
         tally = self.tally()
@@ -76,35 +79,37 @@ class FirstRead(FirstTry[ReadTally]):
     def _accept(self, name: str, reply: Any) -> bool:
         if type(reply) is not RecordsReply or reply.marker is None:
             return False
-        marker, ages = unpack_marker(reply.marker), self._health.ages
+        marker, floor = unpack_marker(reply.marker), reply.floor
         if (marker.store, marker.epoch, marker.state) != (self.map.store, self.map.epoch, SERVING):
             return False
         if self._incarnations.get(name, marker.incarnation) != marker.incarnation:
             return False
-        ages.note(name, marker.compared_ms)
-        self.found[name], self.witnesses[name] = reply.records[0], marker.compared_ms
-        return not ages.lagging
+        if (self.found and floor != self.floor) or (floor.without and floor.excludes(name, floor)):
+            return False
+        self.found[name], self.floor = reply.records[0], floor
+        return True
 
     def _new_tally(self) -> ReadTally:
-        tally = ReadTally(self._request.keys, heads=self._request.heads)
-        tally.ages = self._health.ages
+        tally = ReadTally(self._request.keys, heads=self._request.heads, precedes_write=self._precedes_write)
         tally.begin(self.map)
         tally.take_over(self._health, self.requests, self._incarnations)
         return tally
 
 
 class FirstWrite(FirstTry[WriteTally]):
-    def __init__(self, map: StoreMap, health: NodeHealth, records: Sequence[KeyedRecord], now_ms: int) -> None:
+    def __init__(
+        self, map: StoreMap, health: NodeHealth, records: Sequence[KeyedRecord], now_ms: int, generation: int
+    ) -> None:
         (names,) = map.sets(records[0][0].partition)
-        request = WriteRecords(map.origin, records, not map.strict, now_ms)
+        request = WriteRecords(map.origin, records, not map.strict, now_ms, generation)
         super().__init__(map, health, dict.fromkeys(names, (request,)), map.write)
-        self._records = records
+        self._records, self._generation = records, generation
 
     def _accept(self, name: str, reply: Any) -> bool:
         return bool(reply == _STORED)
 
     def _new_tally(self) -> WriteTally:
-        tally = WriteTally(self._records)
+        tally = WriteTally(self._records, self._generation)
         tally.begin(self.map)
         tally.take_over(self._health, self.requests)
         return tally

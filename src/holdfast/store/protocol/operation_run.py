@@ -6,17 +6,13 @@ map and starts the tally again.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, Unavailable
-from ..data.ages import away_too_long
-from ..data.leftovers import above, may_have_leftovers, sift
+from ..data.floor import NO_FLOOR
 from ..data.map import StoreMap
-from ..data.marker import VOTES_HOLD_S
-from ..data.record import GRACE_MS, Record, RecordKey, WriteStamp, client_writer, highest_stamp
+from ..data.record import Record, RecordKey, WriteStamp, client_writer
 from ..data.requests import OUT_OF_MEMORY, Answers, FetchNewMap, NodeRequests, Operation, ProbeNode, Round, all_answered
 from ..transport.node_health import NodeHealth
 from .first_try import FirstRead, FirstWrite
@@ -101,18 +97,11 @@ class OperationContext:
             )
         return WriteStamp(token, max(highest.counter + 1, self.wall_ms() * 1000), self.new_writer())
 
-    def yielding_counter(self, highest: WriteStamp) -> int:
-        """Return the counter for a write that must lose against a concurrent `next_stamp`.
-
-        It lies in the past, but still outlives each record that a node may have purged.
-        """
-        return max(highest.counter + 1, (self.wall_ms() - GRACE_MS // 4) * 1000)
-
     def rewritten(self, record: Record, stamp: WriteStamp) -> Record:
         """Return ``record`` under the later ``stamp``, which CASPaxos writes to make the replicas agree."""
         now_ms = self.wall_ms()
         if record.value_at(now_ms) is None:
-            # The tombstone is dated now, so that no write that it is meant to shut out outlives it.
+            # The tombstone is dated now, so that the key remembers the token for a whole grace.
             return Record(stamp, None, now_ms, stamp)
         return Record(stamp, record.value, record.expires_ms, stamp)
 
@@ -121,70 +110,49 @@ class OperationContext:
 
 
 class OperationRun:
-    """One operation in progress, such as a get. It repeats its requests until the deadline ``until``."""
+    """One operation in progress, such as a get. It repeats its requests until the deadline ``until``.
 
-    def __init__(self, context: OperationContext, until: float, without: frozenset[str] = frozenset()) -> None:
+    A write must rest on the latest read or promise alone, since it carries the ``generation`` of that one.
+    """
+
+    def __init__(self, context: OperationContext, until: float) -> None:
         self.context = context
         self._health = context.health
         self._until = until
-        self._without = without  # the nodes whose records it does not ask for
         self._pauses = 0
+        self.generation, self.floor = 0, NO_FLOOR
+        self._epoch = context.map.epoch  # under which the generation was read
 
     def read(
-        self, keys: Sequence[RecordKey], *, heads: bool = False, spread: bool = False
+        self, keys: Sequence[RecordKey], *, heads: bool = False, spread: bool = False, precedes_write: bool = False
     ) -> Operation[list[dict[str, Record]]]:
-        """Read each key from a quorum of its nodes, leaving out leftovers. Raise `Unavailable` if too few answer."""
+        """Read each key from a quorum of its nodes. Raise `Unavailable` if too few answer."""
         map, health = self.context.map, self._health
         self.check_reachable(keys, map.read)
         if len(keys) == 1 and map.strict and not spread and self._is_usual(map, keys[0]):
-            first = FirstRead(map, health, keys, heads=heads)
+            first = FirstRead(map, health, keys, heads=heads, precedes_write=precedes_write)
             usual_s = health.slowest_s(first.requests)
             within_s = max(0.0, min(health.timeout_s(usual_s), self.left_s))
             answers = yield Round(first.requests, first.enough, within_s, first.hedge, usual_s)
-            if (
-                first.has_succeeded(answers)
-                and not self._has_lapsed(first.began)
-                and not health.ages.suspects(first.witnesses)
-                and not may_have_leftovers(map, first.witnesses.values(), self.context.wall_ms())
-            ):
+            if first.has_succeeded(answers):
+                self.generation, self.floor, self._epoch = first.floor.generation, first.floor, map.epoch
                 return [first.found]
             tally = first.tally()
-            yield from self._go_on(tally, map, first.began, answers)
+            yield from self._go_on(tally, map, answers)
         else:
-            tally = ReadTally(keys, heads=heads, spread=spread)
+            tally = ReadTally(keys, heads=heads, spread=spread, precedes_write=precedes_write)
             yield from self.settle(tally)
         if not tally.settled:
             raise self.failed(Unavailable, "too few nodes answered", tally)
-        for doubted, indexes in self._doubts(keys, tally.found, tally).items():
-            with suppress(Unavailable, Misuse):
-                found = yield from self._ask_others(doubted).read([keys[index] for index in indexes], heads=heads)
-                for index, records in zip(indexes, found, strict=True):
-                    tally.found[index] = above(records, highest_stamp(tally.found[index].values()))
         return tally.found
+
+    def rest_on(self, other: OperationRun) -> None:
+        """Let the next write rest on what ``other`` has read."""
+        self.generation, self.floor, self._epoch = other.generation, other.floor, other._epoch
 
     def _is_usual(self, map: StoreMap, key: RecordKey) -> bool:
         """Return whether a `FirstTry` can be made."""
-        return self._health.all_well and not self._without and len(map.sets(key.partition)) == 1
-
-    def _has_lapsed(self, began: float) -> bool:
-        return self._health.now() - began > VOTES_HOLD_S
-
-    def _doubts(
-        self, keys: Sequence[RecordKey], found: Sequence[dict[str, Record]], tally: QuorumTally
-    ) -> dict[frozenset[str], list[int]]:
-        """`sift` the records of each key, and return the indexes of the undecided keys by the doubted nodes."""
-        map, now_ms = self.context.map, self.context.wall_ms()
-        if not may_have_leftovers(map, tally.witnesses.values(), now_ms):
-            return {}
-        doubts: dict[frozenset[str], list[int]] = defaultdict(list)
-        for index, key in enumerate(keys):
-            if doubted := sift(map, map.sets(key.partition), found[index], tally.witnesses, tally.ages, now_ms):
-                doubts[doubted].append(index)
-        return doubts
-
-    def _ask_others(self, doubted: frozenset[str]) -> OperationRun:
-        """Return a run that has half of the time left. If it fails, the value counts: it may be acknowledged."""
-        return OperationRun(self.context, self._until - self.left_s / 2, self._without | doubted)
+        return self._health.all_well and len(map.sets(key.partition)) == 1
 
     def write(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
         """Write records, and return the votes on each.
@@ -193,15 +161,15 @@ class OperationRun:
         """
         map = self.context.map
         self.check_reachable((key for key, _ in records), map.write)
-        if len(records) == 1 and self._is_usual(map, records[0][0]):
-            first = FirstWrite(map, self._health, records, self.context.wall_ms())
+        if len(records) == 1 and self._is_usual(map, records[0][0]) and map.epoch == self._epoch:
+            first = FirstWrite(map, self._health, records, self.context.wall_ms(), self.generation)
             answers = yield Round(first.requests, first.enough, self._within_s(first.requests))
-            if first.has_succeeded(answers) and not self._has_lapsed(first.began):
+            if first.has_succeeded(answers):
                 return [WON]
             tally = first.tally()
-            yield from self._go_on(tally, map, first.began, answers)
+            yield from self._go_on(tally, map, answers)
         else:
-            tally = WriteTally(records)
+            tally = WriteTally(records, self.generation)
             yield from self.settle(tally)
         if not tally.settled:
             if all(votes.nowhere for votes in tally.votes):
@@ -226,13 +194,11 @@ class OperationRun:
     ) -> Operation[FenceTally]:
         """Raise the fence of ``key`` on a quorum of its nodes. Raise `Unavailable` if too few answer."""
         self.check_reachable((key,), self.context.map.write)
-        tally = FenceTally(key, fence, awaited - self._without)
+        tally = FenceTally(key, fence, awaited)
+        tally.floor = self.floor  # to learn it anew it would have to ask twice, and a bare fence is promised only once
         yield from self.settle(tally)
         if not tally.settled:
             raise self.failed(Unavailable, "too few nodes answered", tally)
-        for doubted in self._doubts([key], [tally.promised], tally) if tally.votes.won else ():
-            with suppress(Unavailable, Misuse):
-                return (yield from self._ask_others(doubted).promise(key, fence))
         return tally
 
     def pause(self) -> Operation[None]:
@@ -259,13 +225,27 @@ class OperationRun:
 
     def settle(self, tally: QuorumTally) -> Operation[None]:
         """Repeat the requests of ``tally`` until it is settled or time runs out. The caller has to check which."""
-        map, began = self.context.map, self._health.now()
-        self._prepare(tally)
-        tally.begin(map)
-        yield from self._go_on(tally, map, began, (yield self._round(tally, 0)))
+        map = self.context.map
+        if (yield from self._begin(tally, map)):
+            yield from self._go_on(tally, map, (yield self._round(tally, 0)))
 
-    def _prepare(self, tally: QuorumTally) -> None:
-        tally.ages, tally.now_ms, tally.without = self._health.ages, self.context.wall_ms, self._without
+    def _begin(self, tally: QuorumTally, map: StoreMap) -> Operation[bool]:
+        """Start ``tally`` under ``map``, and return whether it may send its requests."""
+        tally.now_ms = self.context.wall_ms
+        tally.begin(map)
+        if not (isinstance(tally, WriteTally) and map.strict and map.epoch != self._epoch):
+            return True
+        # A node that is new to a key may have no floor yet, so the floor of the others decides for it.
+        other = OperationRun(self.context, self._until)
+        try:
+            yield from other.read([key for key, _ in tally.records])
+        except Unavailable:
+            return False
+        if other.floor.least > tally.rests_on:
+            tally.refuse()
+            return False
+        self._epoch = map.epoch
+        return True
 
     def _round(self, tally: QuorumTally, tries: int) -> Round:
         requests = tally.requests(self._health)
@@ -277,17 +257,17 @@ class OperationRun:
     def _within_s(self, names: Iterable[str], patience: int = 1, tries: int = 0) -> float:
         return max(0.0, min(self._health.try_s(names) * patience * LONGER ** min(tries, 4), self.left_s))
 
-    def _go_on(self, tally: QuorumTally, map: StoreMap, began: float, answers: Answers) -> Operation[None]:
+    def _go_on(self, tally: QuorumTally, map: StoreMap, answers: Answers) -> Operation[None]:
         """Do the rest of `settle`, from the ``answers`` to the first attempt on."""
         context, health, tries = self.context, self._health, 0
-        self._prepare(tally)
+        tally.now_ms = context.wall_ms
         while True:
             tally.enough(answers)
             tally.end()
-            suspects = health.ages.suspects(tally.witnesses)
-            too_old = bool(suspects) and (yield from self._heard_outdated(tally, suspects))
-            too_old = too_old or self._has_lapsed(began)
-            if tally.settled and not too_old:
+            is_sound = tally.is_sound
+            if tally.settled and is_sound:
+                if tally.witnesses:
+                    self.generation, self.floor, self._epoch = tally.generation, tally.floor, map.epoch
                 return
             if self.left_s <= 0:
                 self._give_up(tally, map)
@@ -312,17 +292,11 @@ class OperationRun:
                     self._give_up(tally, map)
                     return
             tries += 1
-            if too_old or context.map is not map:
-                map, began = context.map, health.now()
-                tally.begin(map)
+            if not is_sound or context.map is not map:
+                map = context.map
+                if not (yield from self._begin(tally, map)):
+                    return
             answers = yield self._round(tally, tries)
-
-    def _heard_outdated(self, tally: QuorumTally, suspects: frozenset[str]) -> Operation[bool]:
-        """Return whether ``tally`` has counted the records of a node that turns out to be outdated."""
-        map, health = self.context.map, self._health
-        outdated = yield from health.ages.outdated_among(suspects, map, self._within_s(map.servers))
-        tally.troubles.update({name: away_too_long(name) for name in outdated})
-        return bool(outdated)
 
     def _give_up(self, tally: QuorumTally, map: StoreMap) -> None:
         self.context.give_up()

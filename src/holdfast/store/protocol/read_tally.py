@@ -1,7 +1,7 @@
 """Quorum reads: which nodes to ask, whose replies count, and when there are enough. No I/O.
 
 A reply counts only if the node belongs to this store, has the client's epoch, still has every write that it
-acknowledged (or was filled since), and is not outdated (`data.ages`).
+acknowledged (or was filled since), and has missed no purge (`data.floor`).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
-from ..data.ages import NodeAges, away_too_long
+from ..data.floor import NO_FLOOR, NodeFloor, merged, missed_purge
 from ..data.map import StoreMap
 from ..data.marker import EMPTY, NEW, SERVING, STALE, NodeMarker
 from ..data.record import Record, RecordKey
@@ -58,10 +58,9 @@ class QuorumTally:
     patience = 1
     """The timeout of each attempt, as a multiple of the usual one."""
 
-    # The run that settles the tally sets these three.
-    ages: NodeAges
-    now_ms: Callable[[], int]
-    without: frozenset[str] = frozenset()
+    precedes_write = False
+    """Whether a write will rest on the replies. Then none counts whose generation another node would refuse."""
+    now_ms: Callable[[], int]  # the run that settles the tally sets it
 
     def __init__(self) -> None:
         self.later_epoch = 0
@@ -70,13 +69,25 @@ class QuorumTally:
         """The latest epoch whose map this tally has tried to load, so that it does not pause twice for it."""
         self.troubles: dict[str, Exception] = {}
         """Why each node's last reply did not count."""
+        self.floor = NO_FLOOR
+        """The highest numbers of all replies."""
         self._counted: set[str] = set()  # in the present attempt
 
     def begin(self, map: StoreMap) -> None:
         """Start or restart the tally with ``map``, discarding all earlier replies."""
         self._map = map
-        self.witnesses: dict[str, int] = {}
-        """The nodes whose records this tally relies on, each with the ``compared_ms`` of its answer."""
+        self.witnesses: dict[str, NodeFloor] = {}
+        """The nodes whose records this tally relies on, each with the floor in its answer."""
+
+    @property
+    def generation(self) -> int:
+        """The generation of a write that rests on the replies."""
+        return min((floor.generation for floor in self.witnesses.values()), default=0)
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether all replies that were counted still count, by what later ones have shown."""
+        return all(self._is_witness(name, floor) for name, floor in list(self.witnesses.items()))
 
     def requests(self, health: NodeHealth) -> NodeRequests:
         """Return the requests of the next attempt."""
@@ -133,15 +144,20 @@ class QuorumTally:
             )
         return state != EMPTY
 
-    def _is_witness(self, name: str, compared_ms: int) -> bool:
-        """Note the age that came with a node's records, and return False if the node is known to be outdated."""
-        ages = self.ages
-        ages.note(name, compared_ms)
-        if ages.lagging and ages.is_outdated(name):
-            self.troubles[name] = away_too_long(name)
+    def _is_witness(self, name: str, floor: NodeFloor) -> bool:
+        """Note the floor that came with a node's records, and return whether these count."""
+        if floor != self.floor:
+            self.floor = merged((self.floor, floor))
+        if self.floor.excludes(name, floor):
+            self.troubles[name] = ForgotData(missed_purge(name))
             return False
-        self.witnesses.setdefault(name, compared_ms)
+        if self._lags(floor):
+            return False
+        self.witnesses.setdefault(name, floor)
         return True
+
+    def _lags(self, floor: NodeFloor) -> bool:
+        return self.precedes_write and floor.generation < self.floor.least
 
 
 class ReadTally(QuorumTally):
@@ -149,11 +165,13 @@ class ReadTally(QuorumTally):
 
     hedges = True
 
-    def __init__(self, keys: Sequence[RecordKey], *, heads: bool = False, spread: bool = False) -> None:
+    def __init__(
+        self, keys: Sequence[RecordKey], *, heads: bool = False, spread: bool = False, precedes_write: bool = False
+    ) -> None:
         super().__init__()
-        self.keys = keys
+        self.keys, self.precedes_write = keys, precedes_write
         self._heads, self._spread = heads, spread
-        # The nodes that replied with an earlier epoch than the client's.
+        # The nodes that replied with an earlier epoch than the client's, or whose generation lags.
         self._outdated: set[str] = set()
         self._poor: set[str] = set()  # asked last in a retry, since they gave no usable reply
         self._waited = False
@@ -161,6 +179,7 @@ class ReadTally(QuorumTally):
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self._sets = [map.sets(key.partition) for key in self.keys]
+        self._needed = replies_needed(map, precedes_write=self.precedes_write)
         # For each key, the records by node.
         self.found: list[dict[str, Record]] = [{} for _ in self.keys]
         self._pending = dict.fromkeys(range(len(self.keys)))
@@ -182,15 +201,13 @@ class ReadTally(QuorumTally):
         self.troubles.update(health.barred)
         for name in self._poor:
             health.set_aside(name)
-        order, read = health.quickest if self._spread else health.order, self._map.read
+        order = health.quickest if self._spread else health.order
         chosen: dict[str, list[int]] = {}
         for index in self._pending:
             found = self.found[index]
             for names in self._sets[index]:
-                lacking = read - len(found.keys() & names)
+                lacking = self._needed - len(found.keys() & names)
                 ordered = order(names)
-                if self.without:
-                    ordered = [name for name in ordered if name not in self.without]
                 if self._poor:
                     ordered = sorted(ordered, key=self._poor.__contains__)
                 for name in ordered:
@@ -205,7 +222,9 @@ class ReadTally(QuorumTally):
 
     def _request(self, name: str, keys: Sequence[int]) -> Sequence[NodeRequest]:
         read = ReadRecords([self.keys[index] for index in keys], self._heads)
-        return (WriteRecords(self._map.origin, ()), read) if name in self._outdated else (read,)
+        if name not in self._outdated:
+            return (read,)
+        return WriteRecords(self._map.origin, (), generation=self.floor.least), read
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         reply = self._valid(name, replies[-1])
@@ -214,7 +233,11 @@ class ReadTally(QuorumTally):
             self._poor.add(name)
         elif marker.epoch < self._map.epoch:
             self._outdated.add(name)
-        elif marker.state != EMPTY and not self._is_witness(name, marker.compared_ms):
+        elif marker.state != EMPTY and not self._is_witness(name, reply.floor):
+            (self._outdated if self._lags(reply.floor) else self._poor).add(name)
+        elif marker.state != EMPTY and not self._map.strict and self._health.lags(name, marker.compared_ms):
+            if name in self._poor:  # no other node has answered since the first time
+                self._fallback.append((name, self._sent[name], reply.records))
             self._poor.add(name)
         elif marker.state == SERVING and (self._map.strict or self._health.is_current(name)):
             self._add(name, self._sent[name], reply.records)
@@ -247,7 +270,7 @@ class ReadTally(QuorumTally):
         for index, record in zip(keys, records, strict=True):
             found = self.found[index]
             found[name] = record
-            sets, needed = self._sets[index], self._map.read
+            sets, needed = self._sets[index], self._needed
             # A moving key needs a quorum in both sets. With one set, it is enough to count the answers.
             if len(found) >= needed and (len(sets) == 1 or all(len(found.keys() & names) >= needed for names in sets)):
                 self._pending.pop(index, None)
@@ -279,6 +302,11 @@ class ReadTally(QuorumTally):
             for name in names
             if name not in self.found[index]
         }
+
+
+def replies_needed(map: StoreMap, *, precedes_write: bool) -> int:
+    """Return how many nodes a read has to hear. Before a write, they must include a source of any later fill."""
+    return max(map.read, map.write) if precedes_write and map.strict else map.read
 
 
 def _refused(name: str, refusal: Any) -> Exception:

@@ -11,7 +11,7 @@ Any other store is a *cache*. A read asks only one node, and a write takes its s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Sequence
+from collections.abc import Callable, Container, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
 
@@ -78,12 +78,11 @@ class RegisterProtocol:
         """Return the newest record of each key."""
         record_keys, run = self._record_keys(keys), self._context.begin(until)
         found = yield from run.read(record_keys, spread=spread)
+        may_write = self.map.read >= self.map.write and run.generation >= run.floor.least
+        if self.map.strict and not may_write and not all(map(_agree, found)):
+            found = yield from run.read(record_keys, precedes_write=True)
         newest = [newest_of(records.values()) for records in found]
-        differing = [
-            index
-            for index, records in enumerate(found)
-            if any(record.stamp != newest[index].stamp for record in records.values())
-        ]
+        differing = [index for index, records in enumerate(found) if not _agree(records)]
         if differing:
             counts = yield from run.write_back([(record_keys[index], newest[index]) for index in differing])
             for index, votes in zip(differing, counts, strict=True):
@@ -97,11 +96,11 @@ class RegisterProtocol:
         Raise `StaleToken` if a later holder has already read or written the key.
         """
         record_key, run = self._begin_strict(key, until, "get with a token")
-        (found,) = yield from run.read([record_key])
+        (found,) = yield from run.read([record_key], precedes_write=True)
         newest, highest = newest_of(found.values()), highest_stamp(found.values())
         if newest.stamp.token == highest.token == token and self._live(newest):
             # A write quorum that has this value shuts out earlier holders already. A tombstone needs a new grace.
-            if self.map.read >= self.map.write and all(one.stamp == newest.stamp for one in found.values()):
+            if _agree(found):
                 return newest
             (votes,) = yield from run.write_back([(record_key, newest)])
             if votes.won:
@@ -127,27 +126,27 @@ class RegisterProtocol:
         if not self.map.strict or (self.map.replicas == 1 and not self.map.moving):
             return (yield from self._set_by_clock(items, until))
         keys, run = self._record_keys([item.key for item in items]), self._context.begin(until)
-        found = yield from run.read(keys, heads=True)
+        found = yield from run.read(keys, heads=True, precedes_write=True)
         records = [
             self._record(item, self._context.next_stamp(highest_stamp(heads.values())))
             for item, heads in zip(items, found, strict=True)
         ]
         counts = yield from run.write(list(zip(keys, records, strict=True)))
-        stamps = [record.stamp for record in records]
+        stamps, generation = [record.stamp for record in records], run.generation
         for index, votes in enumerate(counts):
             if not votes.won:
                 with others_written(len(items) > 1):
-                    stamps[index] = yield from self._ensure(run, keys[index], records[index], votes, None)
+                    stamps[index] = yield from self._ensure(run, keys[index], records[index], votes, generation)
         return stamps
 
     def put(self, item: WriteItem, token: int, until: float) -> Operation[WriteStamp]:
         """Write under a token. Raise `StaleToken` if a later holder has already read or written the key."""
         key, run = self._begin_strict(item.key, until, "put with a token")
-        (heads,) = yield from run.read([key], heads=True)
+        (heads,) = yield from run.read([key], heads=True, precedes_write=True)
         stamp = self._context.next_stamp(highest_stamp(heads.values()), token)
         record = self._record(item, stamp)._replace(fence=stamp)
         (votes,) = yield from run.write([(key, record)])
-        return (yield from self._ensure(run, key, record, votes, token))
+        return (yield from self._ensure(run, key, record, votes, run.generation, token))
 
     def cas(self, item: WriteItem, version: WriteStamp | None, until: float) -> Operation[tuple[bool, Record]]:
         """Write if the key still has ``version``. Return whether it was written, and the key's record afterwards."""
@@ -228,33 +227,46 @@ class RegisterProtocol:
         return None if record.value_at(self.wall_ms()) is None else record
 
     def _ensure(
-        self, run: OperationRun, key: RecordKey, record: Record, votes: VoteCount, token: int | None
+        self,
+        run: OperationRun,
+        key: RecordKey,
+        record: Record,
+        votes: VoteCount,
+        generation: int,
+        token: int | None = None,
     ) -> Operation[WriteStamp]:
         if votes.won:
             return record.stamp
         change = caspaxos.ConditionalWrite(record.value, record.expires_ms, token=token)
-        change.refused(record.stamp, votes)
+        change.refused(record.stamp, votes, generation)
         return (yield from caspaxos.write(run, key, change, votes.highest)).stamp
 
     def _set_by_clock(self, items: Sequence[WriteItem], until: float) -> Operation[list[WriteStamp]]:
         keys, run = self._record_keys([item.key for item in items]), self._context.begin(until)
         records = [self._record(item, self._clock_stamp(NONE)) for item in items]
-        rest = list(range(len(items)))
+        rest, map, shown = list(range(len(items))), self.map, self._context.health.generations
+        if map.strict:
+            run.generation = min((shown.get(map.sets(key.partition)[0][0], 0) for key in keys), default=0)
         while True:
             late: dict[int, WriteStamp] = {}
             with others_written(len(rest) < len(items)):
                 counts = yield from run.write([(keys[index], records[index]) for index in rest])
+                generation = run.generation
                 for index, votes in zip(rest, counts, strict=True):
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
-                        if self.map.strict and not votes.nowhere:
+                        if map.strict and not votes.nowhere:
                             # Some node may have stored the write, and a higher stamp could overwrite another client's
                             # newer value. CASPaxos first checks whether it took effect.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
-                            change.refused(records[index].stamp, votes)
+                            change.refused(records[index].stamp, votes, generation)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))
-            if not late or (run.left_s <= 0 and not self.map.strict):
+            if not late or (run.left_s <= 0 and not map.strict):
                 break
+            if map.strict:
+                with others_written(len(late) < len(items)):  # the floor may have refused them
+                    found = yield from run.read([keys[index] for index in late], heads=True, precedes_write=True)
+                shown.update((name, run.generation) for heads in found for name in heads)
             for index, highest in late.items():
                 records[index] = records[index]._replace(stamp=self._clock_stamp(highest))
             rest = list(late)
@@ -281,6 +293,10 @@ class RegisterProtocol:
                 "a store with read + write > replicas and 2 * write > replicas"
             )
         return RecordKey(map.partition(key), key), self._context.begin(until)
+
+
+def _agree(records: Mapping[str, Record]) -> bool:
+    return len({record.stamp for record in records.values()}) == 1
 
 
 @contextmanager

@@ -7,9 +7,12 @@ from typing import Any
 
 from ...errors import OutcomeUnknown
 from ..data.map import Sets, StoreMap
+from ..data.marker import SERVING
 from ..data.record import FENCED, KEPT, NEWER, NONE, Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import (
+    BELOW_FLOOR,
     FenceReply,
+    NodeRefusal,
     NodeRequest,
     NodeRequests,
     RaiseFence,
@@ -112,9 +115,9 @@ WON.sent("")  # so that it is not `nowhere`
 class WriteTally(QuorumTally):
     """A quorum write of some records. For a node that is down or full, another one gets hints."""
 
-    def __init__(self, records: Sequence[KeyedRecord]) -> None:
+    def __init__(self, records: Sequence[KeyedRecord], generation: int) -> None:
         super().__init__()
-        self.records = records
+        self.records, self.rests_on = records, generation
         self.votes: list[VoteCount] = []
 
     def begin(self, map: StoreMap) -> None:
@@ -152,7 +155,9 @@ class WriteTally(QuorumTally):
             for index in indexes:
                 self.votes[index].sent(name)
             records = [self.records[index] for index in indexes]
-            requests[name] = [WriteRecords(self._map.origin, records, not self._map.strict, self.now_ms())]
+            requests[name] = [
+                WriteRecords(self._map.origin, records, not self._map.strict, self.now_ms(), self.rests_on)
+            ]
         for name, indexes in away.items():
             if indexes and name not in health.refusing:
                 health.missed_write(name)
@@ -200,7 +205,11 @@ class WriteTally(QuorumTally):
         indexes = self._sent.get(name)
         if indexes is None:
             return
-        reply = self._valid(name, replies[0])
+        reply = replies[0]
+        if reply == NodeRefusal(BELOW_FLOOR):
+            # A floor is a fence for all keys.
+            reply = WriteReply(SERVING, [FENCED] * len(indexes), [self.records[index][1].highest for index in indexes])
+        reply = self._valid(name, reply)
         if not isinstance(reply, WriteReply):
             self._health.missed_write(name)
             if not isinstance(self.troubles[name], OutcomeUnknown):
@@ -220,6 +229,12 @@ class WriteTally(QuorumTally):
             kept = (index for index, outcome in zip(indexes, reply.outcomes, strict=True) if outcome == KEPT)
             if any(self.records[index][1].value is not None for index in kept):
                 self._health.accepted_write(name)
+
+    def refuse(self) -> None:
+        """Count all writes as lost, without sending them."""
+        for votes, (_, record) in zip(self.votes, self.records, strict=True):
+            votes.lost, votes.highest = True, max(votes.highest, record.highest)
+        self._pending.clear()
 
     def end(self) -> None:
         super().end()
@@ -241,6 +256,8 @@ class WriteTally(QuorumTally):
 class FenceTally(QuorumTally):
     """The prepare phase of Paxos. It asks for a quorum's promises, and waits for the ``awaited`` nodes as well."""
 
+    precedes_write = True
+
     def __init__(self, key: RecordKey, fence: WriteStamp, awaited: frozenset[str]) -> None:
         super().__init__()
         self._key, self._fence, self._awaited = key, fence, awaited
@@ -252,15 +269,15 @@ class FenceTally(QuorumTally):
         self.promised: dict[str, Record] = {}
 
     def requests(self, health: NodeHealth) -> NodeRequests:
-        request = RaiseFence(self._map.origin, self._key, self._fence)
+        request = RaiseFence(self._map.origin, self._key, self._fence, self.floor.least)
         self.troubles.update(health.barred)
-        done = self.votes.yes | self.votes.no | health.barred.keys() | self.without
+        done = self.votes.yes | self.votes.no | health.barred.keys()
         return {name: (request,) for name in self.votes.names if name not in done}
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         reply = self._valid(name, replies[0])
         if isinstance(reply, FenceReply):
-            has_vote = self._has_vote(name, reply.state) and self._is_witness(name, reply.compared_ms)
+            has_vote = self._has_vote(name, reply.state) and self._is_witness(name, reply.floor)
             self.votes.count(name, reply.outcome, reply.record.highest, has_vote=has_vote)
             if name in self.votes.yes:
                 self.promised[name] = reply.record

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
 from ...routing.breakers import FAILURES, Breaker, Breakers
-from ..data.ages import NodeAges
+from ..data.record import GRACE_MS
 
 MOST_TRY_S = 0.1
 """The default of the store's ``try_s``: the longest timeout of a first request. Retries and large ones may get more."""
@@ -101,12 +101,17 @@ class NodeHealth(Breakers[NodeVitals]):
 
         Only a store with a fixed list of servers needs this: another client could create an empty store on wiped ones.
         """
-        self.ages = NodeAges(now)
+        self.generations: dict[str, int] = {}
+        """The generation that each server has last shown. A write without a read before it carries that."""
+        self.ahead_ms: dict[str, int] = {}
+        """How far each server's clock was ahead of the nodes' time at its last probe."""
+        self._compared_ms: dict[str, int] = {}
         self._saved_retries = self._most_retries = MAX_RETRY_BUDGET
 
     def update(self, names: Iterable[str]) -> None:
         super().update(names)
         self.refusing = self.refusing.intersection(self._all)
+        self._compared_ms = {}
 
     def answered(self, name: str, took_s: float) -> None:
         vitals = self._all.get(name)
@@ -209,6 +214,11 @@ class NodeHealth(Breakers[NodeVitals]):
         vitals = self._all.get(name)
         set_aside = vitals is not None and self.now() < vitals.aside_until
         return not set_aside and name not in self.refusing and name not in self.barred
+
+    def lags(self, name: str, compared_ms: int) -> bool:
+        """Note when the node of a cache was last compared. Return whether it may have outlived some tombstones."""
+        self._compared_ms[name] = compared_ms = compared_ms - self.ahead_ms.get(name, 0)
+        return max(self._compared_ms.values()) - compared_ms > GRACE_MS // 2
 
     def missed_s(self, name: str) -> float:
         """Return how many seconds ago a server last missed or refused a write (infinity for never)."""

@@ -13,7 +13,6 @@ from typing import Any
 from ..._util.interruptions import raise_interruption
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data import marker
-from ..data.record import GRACE_MS
 from ..data.requests import (
     UNKNOWN_NODE,
     NodeRefusal,
@@ -110,9 +109,6 @@ class RoundProgress:
             return
         self._must_send.discard(name)
         took_s = self._health.now() - sent_at
-        if took_s * 4000 > GRACE_MS:
-            # This process was paused. A value in the answer may have been deleted since, and its tombstone be gone.
-            answer = OutcomeUnknown(f"node {name}: its answer is too old to be used")
         self.answers[name] = answer
         if isinstance(answer, Exception):
             self._has_error = True

@@ -23,7 +23,6 @@ from ..data.requests import (
     ReadRecords,
     ReadValues,
     ScanRecords,
-    SumRecords,
 )
 from ..node import scripts
 from ..node.node import StoreNode
@@ -39,7 +38,7 @@ CONNECT_S = 2.0
 TRIAL_BYTES = 256 * 1024
 """The free disk space below which a probe reports a SQLite node's disk as full."""
 
-READS = (ReadRecords, ReadValues, ProbeNode, ScanRecords, SumRecords, ReadHints)
+READS = (ReadRecords, ReadValues, ProbeNode, ScanRecords, ReadHints)
 """The requests that change nothing."""
 
 _NO_WRITES = ("OOM ", "READONLY ", "MISCONF ", "NOREPLICAS ", "NOPERM ", "executing the script can't run")
@@ -176,10 +175,7 @@ class FileNode:
         return replies
 
     def _execute(self, request: NodeRequest) -> Any:
-        writes = type(request) not in READS
-        if isinstance(request, SumRecords):
-            writes = request.renews or request.purges_before_ms > 0
-        with self.storage.transaction(writes=writes):
+        with self.storage.transaction(writes=type(request) not in READS):
             return self._node.do(request)
 
     def _probe(self, request: ProbeNode) -> ProbeReply:

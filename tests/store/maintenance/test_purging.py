@@ -1,16 +1,19 @@
-"""What a store does after its tombstones are purged, and what a read with a token leaves unchanged."""
+"""How a store purges deleted keys, what it does afterwards, and what a read with a token leaves unchanged."""
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from holdfast.errors import StaleToken, Unavailable
-from holdfast.store.client.scan import KeyScan
+from holdfast.errors import Misuse, OutcomeUnknown, StaleToken, Unavailable
+from holdfast.store.client.checks import judge
 from holdfast.store.client.state import DEFAULTS, StoreClientState
+from holdfast.store.data.floor import NodeFloor
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.marker import EMPTY, RETURNED, SERVING, new_incarnation
 from holdfast.store.data.record import GRACE_MS, Record, WriteStamp
@@ -20,38 +23,60 @@ from holdfast.store.data.requests import (
     JoinStore,
     NodeRequest,
     Operation,
+    ProbeNode,
+    PurgeRecords,
+    RaiseFloor,
+    ReadRecords,
     ScanRecords,
     StoreHints,
     WriteRecords,
 )
+from holdfast.store.maintenance.barrier import announce
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.node_states import accept_loss, distrust
-from holdfast.store.maintenance.repair import deliver_page
-from holdfast.store.maintenance.status import unready_nodes
+from holdfast.store.maintenance.purging import Purge, check_without
+from holdfast.store.maintenance.status import status_of, unready_nodes
+from holdfast.store.protocol.register import WriteItem
 from tests.support.store_access import drive, place, put, serving
 from tests.support.store_programs import GRACE_S, Program, Store
 
 
-def with_a_late_tombstone(store: Store, token: int) -> None:
-    """Leave a tombstone on the first node only: it got its copy late, and the others have purged theirs."""
-    store.nodes.down = {store.first}
+def when(store: Store, kind: type, then: Callable[[], object], name: str = "", *, skips: int = 0) -> None:
+    """Call ``then`` once, before a node gets the next request of this kind, after ``skips`` of them."""
+    left = [skips]
+
+    def before(asked: str, request: NodeRequest) -> None:
+        if isinstance(request, kind) and name in ("", asked):
+            left[0] -= 1
+            if left[0] < 0:
+                store.nodes.before = lambda name, request: None
+                then()
+
+    store.nodes.before = before
+
+
+def counts(store: Store) -> list[int]:
+    return [store.nodes.boxes[name].count("records") for name in store.map.servers]
+
+
+def with_half_a_purge(store: Store, token: int) -> None:
+    """Leave something of a key only on the first node, which fails before the last step of the purge."""
+    Program(store.nodes, store.map, 3, ahead_ms=5 * GRACE_MS).call("set", b"its counter is far ahead", None)
     if token:
         store.program.call("put", b"old", token, None)
-    else:
-        store.program.call("set", b"old", None)
     store.program.call("delete")
-    store.live(0.3)
-    store.nodes.down = set()
-    store.live(0.8)
-    stamps = {name: store.nodes.record(name, store.map, "k").stamp for name in store.map.servers}
-    assert [name for name, stamp in stamps.items() if stamp.counter] == [store.first]
+    store.nodes.now_s += GRACE_S + 1
+    when(store, PurgeRecords, lambda: store.nodes.down.add(store.first), store.first, skips=1)
+    with pytest.raises(Unavailable):
+        store.repair()
+    assert [name for name in "abc" if store.nodes.boxes[name].count("records")] == [store.first]
 
 
 @pytest.mark.parametrize("token", [0, 7])
 @pytest.mark.parametrize("verb", ["set", "cas", "incr", "import"])
-def test_a_tombstone_that_outlasts_the_others_loses_against_a_later_write(verb: str, token: int) -> None:
+def test_what_a_purge_has_left_on_one_node_loses_against_a_later_write(verb: str, token: int) -> None:
     store = Store()
-    with_a_late_tombstone(store, token)
+    with_half_a_purge(store, token)
     store.nodes.down = {store.first}
     if verb == "import":
         assert store.program.copy_in(b"1") == "written"
@@ -68,7 +93,8 @@ def test_a_tombstone_that_outlasts_the_others_loses_against_a_later_write(verb: 
 
 def test_a_new_counter_in_a_cache_wins_against_a_tombstone_on_a_silent_node() -> None:
     store = Store(replicas=2, quorum=1)
-    with_a_late_tombstone(store, 0)
+    now_ms = store.nodes.now_ms()
+    put(store.nodes, store.map, "k", None, now_ms * 1000 - 1, store.first, expires_ms=now_ms)
     store.nodes.down = {store.first}
     store.program.health.failed(store.first, Unavailable("connection refused"))
     assert [store.program.call("incr", 1, None) for _ in range(2)] == [1, 2]
@@ -93,7 +119,8 @@ def test_a_hint_does_not_bring_back_a_value_whose_tombstone_is_purged() -> None:
     store.program.call("delete")
     store.live(1.1)
     store.nodes.do(store.last, StoreHints(store.map.origin, store.first, [hint]))  # Redis renews all hints with each
-    store.nodes.run(deliver_page(store.map, store.last, store.first, 0))
+    store.repair()
+    assert not store.nodes.do(store.last, ProbeNode(store.map.origin)).hinted
     assert store.nodes.holders(store.map, "k") == {}
 
 
@@ -103,12 +130,15 @@ def with_an_outdated_node(store: Store) -> None:
     store.nodes.down = {store.first}
     store.program.call("delete")
     store.live(2)
+    if store.map.strict:
+        assert counts(store) == [1, 1, 1]
+        store.repair(without=[store.first])
     store.nodes.down = set()
-    assert store.nodes.holders(store.map, "k") == {store.first: b"5"}
+    assert (store.nodes.holders(store.map, "k"), sum(counts(store))) == ({store.first: b"5"}, 1)
 
 
 @pytest.mark.parametrize("verb", ["get", "get with a token", "incr", "keys"])
-def test_a_node_that_returns_after_the_grace_is_not_believed_before_any_probe(verb: str) -> None:
+def test_a_node_that_a_purge_has_left_out_is_not_believed_before_any_probe(verb: str) -> None:
     store = Store()
     with_an_outdated_node(store)
     program = Program(store.nodes, store.map, 2)
@@ -135,8 +165,8 @@ def test_an_outdated_node_waits_for_a_silent_one_or_for_the_operator(returns: bo
     store = Store()
     with_an_outdated_node(store)
     store.nodes.down = {store.last}
-    assert "out of touch" in unready_nodes(store.repair(), store.map)[store.first]
-    with pytest.raises(Unavailable, match=f"node {store.first} was out of touch"):
+    assert "accept the loss" in unready_nodes(store.repair(), store.map)[store.first]
+    with pytest.raises(Unavailable, match=f"node {store.first} is still waiting for a copy"):
         store.program.get()
     if returns:
         store.nodes.down = set()
@@ -166,49 +196,172 @@ def test_a_deletion_that_a_node_missed_outlasts_hours_without_any_repair(late: s
     assert [store.nodes.boxes[name].count("records") for name in "abc"] == [0, 0, 0]
 
 
-def test_a_store_that_nobody_repairs_purges_its_tombstones_after_the_grace() -> None:
+def test_time_alone_purges_nothing() -> None:
     store = Store()
-    store.nodes.now_s += GRACE_S
+    store.program.call("delete")
+    store.nodes.now_s += 1000 * 24 * GRACE_S
+    assert all(store.nodes.record(name, store.map, "k").stamp.counter for name in "abc")
+
+
+def test_the_status_names_the_node_that_holds_up_purging() -> None:
+    store = Store()
+    assert status_of(store.repair(), store.map, None).purging == ""
+    store.nodes.down = {"b"}
+    status = status_of(store.repair(), store.map, None)
+    assert status.to_dict()["holding_up"] == ["b"]
+    assert status.purging.endswith("holdfast store repair s --without b")
+    assert [one.where for one in judge(status) if one.what.startswith("purging waits for b")] == [("b",)]
+    store.nodes.down = {"a", "b"}
+    assert "--without" not in status_of(store.repair(), store.map, None).purging
+
+
+@pytest.mark.parametrize(("without", "why"), [("x", "has no node 'x'"), ("ab", "fewer than 2 nodes")])
+def test_only_so_many_nodes_can_be_left_out_that_a_quorum_knows_of_it(without: str, why: str) -> None:
+    with pytest.raises(Misuse, match=why):
+        check_without(Store().map, without)
+
+
+def test_a_node_is_left_out_only_by_all_the_others() -> None:
+    """Otherwise it may have passed a barrier of the same generation on the other side of a split."""
+    store = Store()
+    store.map = replace(store.map, nodes={**store.map.nodes, **store.nodes.add("d", "e")})
+    serving(store.nodes, store.map)
+    store.nodes.down = {"c", "e"}
+    with pytest.raises(Unavailable, match="e must be in service"):
+        store.repair(without=["c"])
+
+
+def test_a_late_request_of_an_earlier_purge_is_not_obeyed() -> None:
+    store = Store()
     store.program.call("delete")
     store.nodes.now_s += GRACE_S + 1
-    assert [store.nodes.record(name, store.map, "k").stamp.counter for name in "abc"] == [0, 0, 0]
+    store.repair()
+    late = next(request for _, request in store.nodes.done if isinstance(request, PurgeRecords))
+    ((key, stamp, _),) = late.records
+    store.nodes.do("a", WriteRecords(store.map.origin, [(key, Record(stamp, None, 1))], generation=99))
+    assert store.nodes.do("a", late) == 0
 
 
-def when(store: Store, kind: type, then: Callable[[], object], name: str = "") -> None:
-    """Call ``then`` once, before a node gets the next request of this kind."""
-
-    def before(asked: str, request: NodeRequest) -> None:
-        if isinstance(request, kind) and name in ("", asked):
-            store.nodes.before = lambda name, request: None
-            then()
-
-    store.nodes.before = before
-
-
-@pytest.mark.parametrize("verb", ["get", "keys"])
-def test_an_answer_of_an_outdated_node_does_not_count_after_the_node_is_emptied(verb: str) -> None:
+def test_a_purge_stops_if_another_one_may_have_run_between_its_reads() -> None:
     store = Store()
-    with_an_outdated_node(store)
-    program = Program(store.nodes, store.map, 2)
+    store.program.call("delete")
+    store.nodes.now_s += GRACE_S + 1
+    markers = store.repair(purges=False).diagnosis.markers
+    when(store, ReadRecords, lambda: store.nodes.run(announce(store.map, markers)), "a", skips=1)
+    with pytest.raises(Unavailable, match="another client"):
+        drive(Purge(store.program, markers, store.program.sleep).run(store.nodes.now_ms()))
 
-    def with_maintenance(operation: Operation[Any]) -> Operation[Any]:
-        """Let the client's maintainer run between a round's answers and the operation's next step."""
-        answers = None
-        while True:
-            try:
-                answers = yield operation.send(answers)
-            except StopIteration as end:
-                return end.value
-            if program.health.ages.lagging or verb == "keys":
-                drive(StoreMaintainer(program).round())
 
-    if verb == "get":
-        assert store.nodes.run(with_maintenance(program.registers.get(b"k", program.now() + 2))).value is None
-    else:
-        store.nodes.down = {store.first}
-        drive(StoreMaintainer(program).probe())
-        store.nodes.down = set()
-        assert store.nodes.run(with_maintenance(KeyScan(program, b"").next_page())).keys == []
+def test_a_replica_that_no_comparison_reaches_gets_the_tombstone_from_the_purge() -> None:
+    store = Store()
+    store.program.call("set", b"old", None)
+    markers = store.repair().diagnosis.markers
+    store.nodes.down = {store.first}
+    store.program.call("set", b"short-lived", 1.0)
+    store.nodes.down = set()
+    drive(Purge(store.program, markers, store.program.sleep).run(store.nodes.now_ms() + 2000))
+    assert counts(store) == [0, 0, 0]
+
+
+def test_a_full_replica_gets_the_tombstones_that_are_not_due_yet() -> None:
+    store = Store()
+    store.program.call("set", b"old", None)
+    markers = store.repair().diagnosis.markers
+    store.nodes.down = {store.first}
+    store.program.call("delete")
+    store.nodes.down = set()
+    drive(Purge(store.program, markers, store.program.sleep).run(1, deleted_ms=store.nodes.now_ms()))
+    assert (store.nodes.holders(store.map, "k"), counts(store)) == ({}, [1, 1, 1])
+
+
+def test_a_fill_goes_on_after_a_failed_request() -> None:
+    store = Store()
+    store.program.call("set", b"v", None)
+    store.nodes.lose_memory(store.first)
+
+    def fail() -> None:
+        raise Unavailable("connection reset")
+
+    when(store, WriteRecords, fail, store.first)
+    store.repair()
+    assert store.nodes.holders(store.map, "k") == dict.fromkeys("abc", b"v")
+    assert sum(isinstance(request, RaiseFloor) for _, request in store.nodes.done) == 2 * 3, "it began only once"
+
+
+def test_a_cache_lists_its_keys_although_the_clock_of_one_node_is_ahead() -> None:
+    store = Store(replicas=2, quorum=1)
+    store.program.call("set", b"v", None)
+    store.nodes.ahead_ms["a"] = GRACE_MS
+    store.repair()
+    drive(StoreMaintainer(store.program).probe())
+    store.nodes.down = {"a"}
+    assert store.program.listed() == [b"k"]
+
+
+def test_a_node_that_was_away_while_an_earlier_release_purged_is_filled_anew() -> None:
+    store = Store()
+    put(store.nodes, store.map, "k", b"deleted long ago", 1, store.first)
+    store.nodes.now_s += 2 * GRACE_S
+    for name in "abc":
+        marker = store.nodes.marker(name)
+        assert marker is not None
+        if name != store.first:
+            store.nodes.do(name, ChangeState(store.map.origin, marker.incarnation, SERVING, age_ms=0))
+        store.nodes.boxes[name].drop("node", b"floor")
+    store.repair()
+    assert (store.nodes.state(store.first), counts(store)) == (SERVING, [0, 0, 0])
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+@pytest.mark.parametrize("verb", ["set", "incr", "put"])
+def test_a_client_that_has_slept_through_a_purge_writes_at_once(verb: str, replicas: int) -> None:
+    store = Store(replicas, (replicas + 1) // 2)
+    store.program.call("delete")
+    store.live(1.2)
+    assert not any(counts(store))
+    store.program.call(verb, *{"set": (b"1", None), "incr": (1, None), "put": (b"1", 5, None)}[verb])
+    assert store.program.get() == b"1"
+
+
+def test_a_node_that_has_missed_a_barrier_does_not_hold_up_writes() -> None:
+    store = Store()
+    for name in set("abc") - {store.first}:
+        marker = store.nodes.marker(name)
+        assert marker is not None
+        assert store.nodes.do(name, RaiseFloor(store.map.origin, marker.incarnation, NodeFloor(0, 1), NodeFloor(5, 5)))
+    store.nodes.down = {store.last}
+    store.program.call("set", b"v", None)
+    assert store.program.get() == b"v"
+
+
+def test_a_write_that_is_paused_for_a_whole_purge_does_not_take_effect_twice() -> None:
+    store = Store()
+    other = Program(store.nodes, store.map, 2)
+
+    def meanwhile() -> None:
+        assert other.get() == b"once"
+        other.call("delete")
+        store.live(1.2)
+
+    when(store, WriteRecords, meanwhile, skips=1)
+    with pytest.raises(OutcomeUnknown, match="took so long"):
+        store.nodes.run(store.program.registers.set(WriteItem(b"k", b"once"), math.inf))
+    assert other.get() is None
+
+
+def test_a_vote_from_before_a_loss_makes_no_quorum_with_one_from_after_the_fill() -> None:
+    store = Store()
+    store.program.call("set", b"old", None)
+
+    def meanwhile() -> None:
+        store.nodes.lose_memory(store.first)
+        store.repair()
+        store.nodes.down = {store.last}
+
+    when(store, WriteRecords, meanwhile, skips=1)
+    with pytest.raises(OutcomeUnknown, match="took so long"):
+        store.nodes.run(store.program.registers.set(WriteItem(b"k", b"new"), math.inf))
+    assert Program(store.nodes, store.map, 2).get() == b"old"
 
 
 @pytest.mark.parametrize("declared", [False, True])
@@ -301,7 +454,7 @@ def test_a_deletion_reaches_the_new_nodes_of_a_move_that_stands_still() -> None:
 
 def test_a_read_gets_past_an_old_fence_while_another_node_is_down() -> None:
     store = Store()
-    with_a_late_tombstone(store, 7)
+    with_half_a_purge(store, 7)
     store.nodes.down = {store.first}
     store.program.call("set", b"new", None)
     store.nodes.down = {store.last}

@@ -1,0 +1,169 @@
+"""Frees the memory of keys that were deleted or have expired, once all their replicas agree.
+
+A key goes in two steps: its record becomes a bare fence, and then the fence is dropped. Before each step, all replicas
+must show the same on both sides of a barrier. The argument is in ``docs/project/architecture.md``.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
+
+from ...errors import Misuse, Unavailable
+from ..data.map import StoreMap
+from ..data.marker import SETTLE_S, NodeMarker
+from ..data.record import NONE, Record, RecordKey, WriteStamp, newest_of
+from ..data.requests import NodeRequests, Operation, PurgeRecords, ScanRecords, ScanReply, WriteRecords
+from .access import StoreAccess
+from .barrier import announce, shut_out
+from .diagnosis import counts, diagnose, reachable
+from .probing import probe
+from .repair import PAGE, read_heads
+from .sending import checked, send, send_all
+
+BATCH = 50_000
+"""About how many keys share their barriers. The client keeps their headers in memory."""
+
+Heads = dict[RecordKey, dict[str, Record]]
+Stamps = dict[str, tuple[WriteStamp, WriteStamp]]
+
+
+class Purge:
+    """One pass over the nodes that have these ``markers`` and a vote, which leaves out the nodes ``without``.
+
+    ``pause`` is awaited between pages with 0, and inside each barrier with the seconds to wait.
+    """
+
+    def __init__(
+        self,
+        access: StoreAccess,
+        markers: Mapping[str, NodeMarker],
+        pause: Callable[[float], Awaitable[None]],
+        without: Collection[str] = (),
+    ) -> None:
+        self._access, self._map, self._pause, self._without = access, access.map, pause, frozenset(without)
+        self._markers = {name: marker for name, marker in markers.items() if counts(marker) and name not in without}
+        self._replicas = _replicas(self._map, self._markers.keys(), self._without)
+
+    async def run(self, ended_ms: int, *, keeps_tokens: bool = False, deleted_ms: int = 0) -> None:
+        """Purge the keys that had ended by ``ended_ms``, but with ``keeps_tokens`` none that has a token.
+
+        Of the keys that were deleted by ``deleted_ms``, all replicas get the tombstone, which frees their values.
+        """
+        keys: set[RecordKey] = set()
+        # The barrier must be above each earlier one of a node that is left out, whichever others took part in that.
+        others = [name for name, server in self._map.nodes.items() if server.weight and name not in self._without]
+        if self._without and (away := [name for name in others if name not in self._markers]):
+            raise Unavailable(f"nothing was purged, since {', '.join(away)} must be in service, or be left out too")
+
+        def is_due(head: Record) -> bool:
+            return head.has_ended(ended_ms) and not (keeps_tokens and head.highest.token)
+
+        for name in self._markers if self._replicas else ():
+            cursor = None
+            while cursor != 0:
+                scan = ScanRecords(cursor or 0, PAGE, ended_ms=max(ended_ms, deleted_ms))
+                page: ScanReply = await self._access.execute(send(name, scan))
+                keys.update(key for key, _ in page.records if name in self._replicas.get(key.partition, ()))
+                cursor = page.cursor
+                await self._pause(0)
+                if len(keys) >= BATCH:
+                    await self._purge(sorted(keys), is_due)
+                    keys.clear()
+        await self._purge(sorted(keys), is_due)
+
+    async def _purge(self, keys: Sequence[RecordKey], is_due: Callable[[Record], bool]) -> None:
+        """Take each key through its steps. A node obeys only the client that has announced its generation, so nothing
+        is purged between the two reads, and a record that looks the same has not changed.
+        """
+        execute, map, markers = self._access.execute, self._map, self._markers
+        generation = await execute(announce(map, markers)) if keys else 0
+        for page in _pages(keys):
+            await self._pause(0)
+            await execute(self._spread(page, is_due))
+        for _ in range(2):
+            before: dict[RecordKey, Stamps] = {}
+            for page in _pages(keys):
+                for key, heads in (await self._heads(page)).items():
+                    if len({head.stamp for head in heads.values()}) == 1 and all(is_due(one) for one in heads.values()):
+                        before[key] = _stamps(heads)
+            if not (keys := [key for key, stamps in before.items() if set(stamps.values()) != {(NONE, NONE)}]):
+                return
+            generation = await execute(announce(map, markers, generation, self._without))
+            await self._pause(SETTLE_S)
+            await execute(shut_out(map, markers, generation))
+            for page in _pages(keys):
+                after = await self._heads(page)
+                agreed: defaultdict[str, list[tuple[RecordKey, WriteStamp, WriteStamp]]] = defaultdict(list)
+                for key in page:
+                    for name, stamps in before[key].items() if _stamps(after[key]) == before[key] else ():
+                        agreed[name].append((key, *stamps))
+                await execute(_send({name: [PurgeRecords(map.origin, generation, agreed[name])] for name in agreed}))
+
+    def _spread(self, keys: Sequence[RecordKey], is_due: Callable[[Record], bool]) -> Operation[None]:
+        """Send the replicas the tombstones that they lack. No comparison reaches a full node, but it accepts these."""
+        heads, generation = yield from self._read(keys)
+        lacking: defaultdict[str, list[tuple[RecordKey, Record]]] = defaultdict(list)
+        for key, some in heads.items():
+            newest = newest_of(some.values())
+            for name in some if is_due(newest) or newest.value is None else ():
+                if some[name].stamp != newest.stamp:
+                    lacking[name].append((key, newest._replace(value=None)))
+        write = partial(WriteRecords, self._map.origin, is_cache=not self._map.strict, generation=generation)
+        yield from _send({name: [write(records)] for name, records in lacking.items()})
+
+    async def _heads(self, keys: Sequence[RecordKey]) -> Heads:
+        await self._pause(0)
+        return (await self._access.execute(self._read(keys)))[0]
+
+    def _read(self, keys: Sequence[RecordKey]) -> Operation[tuple[Heads, int]]:
+        return read_heads(self._map, {key: self._replicas[key.partition] for key in keys})
+
+
+async def make_room(access: StoreAccess) -> None:
+    """Purge what has ended and has no token, without waiting for its grace, if a node is nearly full."""
+    map, began_ms = access.map, access.now_ms()
+    replies = await access.execute(probe(map))
+    is_hinted = any(reply.hinted for reply in replies.values())  # in a cache, no floor shuts a hint out
+    if any(reply.is_tight for reply in replies.values()) and (map.strict or not is_hinted):
+        markers = reachable(replies, diagnose(map, replies).markers)
+        await Purge(access, markers, access.sleep).run(began_ms, keeps_tokens=True)
+
+
+def _replicas(map: StoreMap, present: Collection[str], without: frozenset[str]) -> dict[int, list[str]]:
+    """Return the nodes of each partition that can be purged. None can during a move, whose new nodes lack records."""
+    found: dict[int, list[str]] = {}
+    for partition in () if map.moving else range(map.partitions):
+        names = [name for name in map.sets(partition)[0] if name not in without]
+        if all(name in present for name in names) and len(names) >= map.write:
+            found[partition] = names
+    return found
+
+
+def check_without(map: StoreMap, without: Collection[str]) -> None:
+    """Raise `Misuse` unless each key keeps a quorum that knows of it, if the nodes ``without`` lose their vote."""
+    for name in set(without) - map.servers.keys():
+        raise Misuse(f"the store {map.name!r} has no node {name!r}; its nodes are {', '.join(map.servers)}")
+    if map.moving:
+        raise Misuse(f"nothing is purged during a change of nodes: finish that first, with {map.command('apply')}")
+    if not map.strict:
+        raise Misuse("the nodes of a cache free their memory by themselves, so no node has to be left out")
+    if len(_replicas(map, map.servers, frozenset(without))) < map.partitions:
+        raise Misuse(
+            f"without {', '.join(sorted(without))}, some keys would have fewer than {map.write} nodes: bring a node "
+            "back first"
+        )
+
+
+def _stamps(heads: Mapping[str, Record]) -> Stamps:
+    return {name: (head.stamp, head.highest) for name, head in heads.items()}
+
+
+def _send(requests: NodeRequests) -> Operation[None]:
+    for name, answer in (yield from send_all(requests)).items():
+        checked(name, answer)
+
+
+def _pages(keys: Sequence[RecordKey]) -> Iterator[Sequence[RecordKey]]:
+    return (keys[start : start + PAGE] for start in range(0, len(keys), PAGE))
