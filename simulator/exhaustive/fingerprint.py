@@ -11,7 +11,7 @@ import gc
 import types
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from holdfast._runtime.strands import Strand
@@ -63,6 +63,8 @@ def _parts_of(kind: Any) -> Callable[[Any], Iterable[object]] | None:
         return lambda value: ()
     if issubclass(kind, tuple):
         return iter
+    if issubclass(kind, (dict, list, set)):
+        raise TypeError(f"the contents of a {kind.__name__} would be overlooked: say what its parts are")
     if kind.__module__ == "itertools":
         return lambda value: [repr(value)]
     if kind.__module__ in ("builtins", "functools"):  # cells, iterators and partial functions
@@ -74,15 +76,15 @@ def _parts_of(kind: Any) -> Callable[[Any], Iterable[object]] | None:
     ]
 
 
-def fingerprint(root: object) -> tuple[object, ...]:
-    """Return a value that is equal for two objects only if they will behave alike."""
+def fingerprint(root: object, own: Mapping[type, Callable[[Any], Iterable[object]]] = {}) -> tuple[object, ...]:
+    """Return a value that is equal for two objects only if they will behave alike. ``own`` adds to `_PARTS`."""
     found: list[object] = []
     numbers: dict[int, tuple[int, object]] = {}  # it keeps each object alive, so that no other gets its id
 
     def visit(values: Iterable[object]) -> None:
         for value in values:
             kind: Any = type(value)
-            if kind in _COMMON or (parts := _parts_of(kind)) is None:
+            if kind in _COMMON or (parts := own.get(kind) or _parts_of(kind)) is None:
                 found.append(value)
             elif id(value) in numbers:
                 found.append((numbers[id(value)][0],))

@@ -1,0 +1,1 @@
+"""Tries every order of the messages in small scenes of a store. See ``docs/project/exhaustive.md``."""

@@ -1,0 +1,69 @@
+"""The scenes that are searched: one key, three or four nodes, and up to two clients beside the maintenance."""
+
+from __future__ import annotations
+
+from .actors import Actor
+from .programs import LATER_MS, Program, calls, compare, fill, in_turn, load_map, lose, move, purge
+from .search import Scene
+
+
+def slow(*verbs: str, cut_off: str = "") -> Actor:
+    return Actor("slow", calls(*verbs), cut_off=cut_off)
+
+
+def quick(*verbs: str, cut_off: str = "") -> Actor:
+    """Return a client whose clock is behind, so that its counters are lower than all others."""
+    return Actor("quick", calls(*verbs), -LATER_MS, is_quick=True, cut_off=cut_off)
+
+
+def keeper(*programs: Program) -> Actor:
+    return Actor("keeper", in_turn(*programs), LATER_MS)
+
+
+def other(*programs: Program) -> Actor:
+    return keeper(*programs)._replace(name="other")
+
+
+_PURGE, _LOSS, _MOVE = purge(), in_turn(lose("a"), fill("a")), move("bcd")
+_INFORMED = quick()._replace(program=in_turn(load_map, calls("set")), cut_off="c")
+
+QUICK = {
+    "the replicas differ": Scene("vtt", (keeper(_PURGE),)),
+    "an expiry, and a write after the purge": Scene("vvv", (quick("expire", "set"), keeper(_PURGE))),
+    "a late write after a purge and a loss": Scene("---", (quick("set", "delete"), keeper(_PURGE, _LOSS))),
+    "two nodes are left out": Scene("vtt", (other(purge("b")), keeper(purge("a")))),
+    "a second loss during a fill": Scene("vv-", (keeper(_LOSS), other(lose("a")))),
+    "two fills": Scene("vv-", (keeper(_LOSS), other(fill("a")))),
+    "a fill beside a purge": Scene("ttt", (keeper(_LOSS), other(_PURGE))),
+    "a move beside a purge": Scene("ttt", (keeper(_MOVE), other(_PURGE))),
+    "a read beside a purge": Scene("vtt", (slow("get"), keeper(compare, _PURGE))),
+}
+
+DEEP = {
+    "a deletion that one node has": Scene("t--", (slow("get"), quick("set"), keeper(_PURGE)), pauses=1),
+    "a slow read, and a write": Scene("ttt", (slow("get"), quick("set"), keeper(_PURGE))),
+    "a write with a timeout": Scene("ttt", (slow("set"), keeper(_PURGE)), timeouts=1, pauses=1),
+    "a conditional write": Scene("ttt", (slow("add"), keeper(_PURGE)), pauses=1),
+    "a slow conditional write, and a write": Scene("---", (slow("add", cut_off="c"), quick("set"), keeper(_PURGE))),
+    "a slow write, read and deleted": Scene(
+        "---", (slow("set", cut_off="c"), quick("get", "delete"), keeper(_PURGE)), pauses=1
+    ),
+    "a comparison beside a purge": Scene("vtt", (other(compare), keeper(compare, _PURGE)), pauses=1),
+    "two purges": Scene("ttt", (other(_PURGE), keeper(_PURGE)), pauses=2),
+    "a node is left out": Scene("vtt", (slow("get"), keeper(purge("a"), fill("a"))), pauses=1),
+    "a node is left out while it is compared": Scene("vtt", (other(compare), keeper(purge("a")))),
+    "a write beside a loss": Scene("vvv", (slow("set"), keeper(_LOSS)), pauses=1),
+    "a conditional write beside a loss": Scene(
+        "---", (slow("add", cut_off="c"), quick("add"), keeper(_LOSS)), pauses=1
+    ),
+    "a slow write, a purge and a move": Scene(
+        "---",
+        (slow("set", cut_off="c"), quick("get", "delete", cut_off="c"), keeper(move("bcd", compare, _PURGE))),
+        pauses=1,
+    ),
+    "a write beside a move": Scene("vvv", (slow("set"), keeper(_MOVE)), pauses=1),
+    "a slow read, a purge and a move": Scene("vtt", (slow("get"), keeper(compare, _PURGE, _MOVE)), pauses=1),
+    "a fill beside a move": Scene("vvv", (other(load_map, lose("b"), fill("b")), keeper(_MOVE), _INFORMED), pauses=1),
+}
+
+SCENES = QUICK | DEEP

@@ -1,0 +1,77 @@
+"""No order of messages in a small store loses a write or brings a key back. Without any one rule, some order does."""
+
+from __future__ import annotations
+
+import pytest
+
+from holdfast.store.data import record
+from holdfast.store.data.floor import NodeFloor
+from holdfast.store.maintenance import copying, purging
+from holdfast.store.node import node
+from holdfast.store.node.node import StoreNode
+from holdfast.store.protocol import caspaxos
+from holdfast.store.protocol.operation_run import OperationRun
+from simulator.exhaustive_store.scenes import QUICK, SCENES
+from simulator.exhaustive_store.search import search
+from tests.support.planting import rewrite
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", [pytest.param(one, marks=() if one in QUICK else pytest.mark.slow) for one in SCENES])
+def test_every_read_returns_what_the_key_may_hold(name: str) -> None:
+    result = search(SCENES[name])
+    assert not result.steps, "\n".join(result.steps)
+    if "purge" in name:
+        assert "----" in result.seen, "no order ends with the key purged"
+
+
+BUGS = {
+    "nodes ignore their floor": (
+        "a read beside a purge", StoreNode, "_write_records", "request.generation < self._floor().least", "False",
+    ),
+    "a record is dropped in one step": (
+        "a slow read, and a write", StoreNode, "_purge_records", "if stamp == NONE:", "if True:",
+    ),
+    "the replicas need not agree": (
+        "a deletion that one node has", purging.Purge, "_purge",
+        "len({head.stamp for head in heads.values()}) == 1", "1",
+    ),
+    "nothing is checked after the barrier": (
+        "a slow conditional write, and a write", purging.Purge, "_purge",
+        "_stamps(after[key]) == before[key]", "True",
+    ),
+    "a promise is repeated on a bare fence": (
+        "a slow conditional write, and a write", record, "promise",
+        "NONE < stored.stamp <= fence", "stored.stamp <= fence",
+    ),
+    "a write below the floor is made again": (
+        "a slow write, read and deleted", caspaxos.ConditionalWrite, "may_replace", "floor > self._generation", "False",
+    ),
+    "a node that was left out keeps its vote": (
+        "two nodes are left out", NodeFloor, "excludes", "own.least < self.without.get(name, 0)", "False",
+    ),
+    "a fill has no barrier": (
+        "a write beside a loss", copying.NodeCopier, "_empty", "if map.strict:", "if False:",
+    ),
+    "a fill keeps the incarnation of another": (
+        "two fills", copying.NodeCopier, "_empty",
+        "await begin_again(access, map, name, incarnation, STALE)", "incarnation",
+    ),
+    "a fill trusts the progress of its map": (
+        "a fill beside a move", copying, "to_fill", "for kept in new if name in kept", "for kept in ()",
+    ),
+    "a write follows a move whatever the floor": (
+        "a slow write, a purge and a move", OperationRun, "_begin", "other.floor.least > tally.rests_on", "False",
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    scene, *bug = BUGS[name]
+    rewrite(monkeypatch, *bug)
+    handlers = {kind: getattr(StoreNode, one.__name__) for kind, one in node._HANDLERS.items()}
+    monkeypatch.setattr(node, "_HANDLERS", handlers)
+    assert search(SCENES[scene]).steps
