@@ -10,8 +10,7 @@ from holdfast.store.data import record
 from holdfast.store.data.floor import NodeFloor
 from holdfast.store.data.map import Sets, StoreMap
 from holdfast.store.data.record import Record
-from holdfast.store.maintenance import diagnosis, purging
-from holdfast.store.maintenance.copying import NodeCopier
+from holdfast.store.maintenance import copying, diagnosis, purging, repair
 from holdfast.store.protocol import caspaxos
 from holdfast.store.protocol.operation_run import OperationContext, OperationRun
 from holdfast.store.protocol.read_tally import QuorumTally
@@ -86,10 +85,10 @@ def a_node_that_was_left_out_keeps_its_vote(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_fill_keeps_what_the_node_had(patch: pytest.MonkeyPatch) -> None:
-    async def untouched(self: NodeCopier, name: str, incarnation: str) -> str:
-        return incarnation
+    def keep_all(map: StoreMap, name: str, keeps: object, cursor: int, incarnation: str) -> object:
+        return repair.drop_page(map, name, lambda _: True, cursor, incarnation)
 
-    patch.setattr(NodeCopier, "_empty", untouched)
+    patch.setattr(copying, "drop_page", keep_all)
 
 
 def all_writers_draw_the_same_id(patch: pytest.MonkeyPatch) -> None:
