@@ -58,7 +58,7 @@ BUGS = {
         "await begin_again(access, map, name, incarnation, STALE)", "incarnation",
     ),
     "a fill trusts the progress of its map": (
-        "a fill beside a move", copying, "to_fill", "for kept in new if name in kept", "for kept in ()",
+        "a fill beside a move", copying, "to_fill", "not is_latest", "False",
     ),
     "a write follows a move whatever the floor": (
         "a slow write, a purge and a move", OperationRun, "_begin", "other.floor.least > tally.rests_on", "False",

@@ -385,3 +385,17 @@ def test_the_new_nodes_get_the_floor_of_a_purge_that_ended_as_the_change_began()
         nodes.boxes[name].put("node", b"floor", floor.pack(), 0)
     drive(mover.carry_out())
     assert [nodes.do(name, ProbeNode(map.origin)).floor for name in "def"] == [floor] * 3
+
+
+@pytest.mark.parametrize(("old", "new", "quorum"), [("abc", "de", 2), ("a", "d", 1)])
+def test_new_nodes_that_lose_their_memory_together_are_filled_by_the_mover(old: str, new: str, quorum: int) -> None:
+    nodes = Nodes(old)
+    map = founded(nodes, len(old), quorum, quorum)
+    for key in KEYS:
+        put(nodes, map, key, b"v", 1)
+    book = MemoryMapCell(map)
+    mover = DataMover(MemoryAccess(nodes, map), book, wall=lambda: nodes.now_s)
+    drive(mover.begin({**map.nodes, **nodes.add(*new)}))
+    nodes.lose_memory(*new)
+    drive(mover.carry_out())
+    assert all(nodes.holders(book.map, key) == dict.fromkeys(set_of(book.map, key), b"v") for key in KEYS)

@@ -25,6 +25,7 @@ from holdfast.store.data.requests import (
     Operation,
     ProbeNode,
     PurgeRecords,
+    RaiseFence,
     RaiseFloor,
     ReadRecords,
     ScanRecords,
@@ -323,15 +324,49 @@ def test_a_client_that_has_slept_through_a_purge_writes_at_once(verb: str, repli
     assert store.program.get() == b"1"
 
 
-def test_a_node_that_has_missed_a_barrier_does_not_hold_up_writes() -> None:
+@pytest.mark.parametrize("is_probed", [False, True])
+def test_a_node_that_has_missed_a_barrier_does_not_hold_up_writes(is_probed: bool) -> None:
     store = Store()
     for name in set("abc") - {store.first}:
         marker = store.nodes.marker(name)
         assert marker is not None
         assert store.nodes.do(name, RaiseFloor(store.map.origin, marker.incarnation, NodeFloor(0, 1), NodeFloor(5, 5)))
     store.nodes.down = {store.last}
+    if is_probed:
+        drive(StoreMaintainer(store.program).round())
+        assert store.nodes.do(store.first, ProbeNode(store.map.origin)).floor.generation == 5
     store.program.call("set", b"v", None)
     assert store.program.get() == b"v"
+
+
+def test_a_promise_from_before_a_loss_makes_no_quorum_with_one_from_after_the_fill() -> None:
+    """The lost node had a generation as high as the fill's, from a barrier that reached only it."""
+    store = Store()
+    store.program.call("set", b"old", None)
+    version, other = store.program.call("entry", None).version, Program(store.nodes, store.map, 2, ahead_ms=-60_000)
+    _, second, last = store.map.sets(store.map.partition("k"))[0]
+    store.nodes.do(store.first, WriteRecords(store.map.origin, (), generation=2))
+    key, fence = place(store.map, "k"), WriteStamp(0, version.counter + 1, 2**20)
+
+    def meanwhile() -> None:
+        store.nodes.lose_memory(store.first)
+        store.repair()
+        promises = [store.nodes.do(name, RaiseFence(store.map.origin, key, fence)) for name in (store.first, last)]
+        assert [one.outcome for one in promises] == ["kept"] * 2
+        store.nodes.down = {last}
+        when(store, WriteRecords, rival_writes)
+
+    def rival_writes() -> None:
+        store.nodes.down = set()
+        write = WriteRecords(store.map.origin, [(key, Record(fence, b"rival", 0, fence))], generation=2)
+        outcomes.extend(store.nodes.do(name, write).outcomes[0] for name in (store.first, last))
+
+    outcomes: list[str] = []
+    store.nodes.now_s += 1
+    when(store, RaiseFence, meanwhile, second)
+    won, _ = store.nodes.run(store.program.registers.cas(WriteItem(b"k", b"mine"), WriteStamp(*version), math.inf))
+    assert [won, outcomes == ["kept"] * 2].count(True) == 1
+    assert other.get() == (b"mine" if won else b"rival")
 
 
 def test_a_write_that_is_paused_for_a_whole_purge_does_not_take_effect_twice() -> None:

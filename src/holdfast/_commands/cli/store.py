@@ -327,9 +327,10 @@ def _show_status(found: StoreStatus) -> None:
             f"{', '.join(found.lost)}: these nodes restarted or lost their data, and cannot be restored, because "
             "too few other nodes have complete copies"
         )
+        first = f"run {map.command('apply')}" if map.moving else "start any that are down"
         show_text(
             printable(
-                f"{lost}; start any that are down, or to accept the loss and go on with the remaining data, run "
+                f"{lost}; {first}, or to accept the loss and go on with the remaining data, run "
                 f"{map.command('repair', '--accept-loss')}"
             )
         )

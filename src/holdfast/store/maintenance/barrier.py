@@ -12,7 +12,7 @@ from ...errors import Unavailable
 from ..data.floor import NodeFloor, check_votes, merged
 from ..data.map import StoreMap
 from ..data.marker import EMPTY, NodeMarker
-from ..data.requests import Operation, RaiseFloor, ReadRecords
+from ..data.requests import Operation, RaiseFloor, ReadRecords, WriteRecords
 from .sending import checked, send_all
 
 
@@ -36,6 +36,13 @@ def announce(
 def shut_out(map: StoreMap, markers: Mapping[str, NodeMarker], generation: int) -> Operation[None]:
     """End the barrier that `announce` has begun."""
     yield from raise_floors(map, markers, (yield from read_floors(markers)), NodeFloor(generation, generation))
+
+
+def level_generations(map: StoreMap, floors: Mapping[str, NodeFloor]) -> Operation[None]:
+    """Raise the generation of nodes that have missed a barrier. The others would refuse writes that rest on them."""
+    least = merged(floors.values()).least
+    level = [WriteRecords(map.origin, (), generation=least)]
+    yield from send_all({name: level for name, floor in floors.items() if floor.generation < least})
 
 
 def sound_floors(markers: Mapping[str, NodeMarker]) -> Operation[dict[str, NodeFloor]]:

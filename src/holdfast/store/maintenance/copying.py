@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -55,13 +55,16 @@ class NodeCopier:
             if (need.what, need.node) == (DELIVER, name):
                 await self._pages(partial(deliver_page, job, need.detail, name))
 
-    async def fill(self, name: str, incarnation: str) -> None:
-        """Copy data from the other nodes to an empty one, and let it serve, unless it loses its data again."""
+    async def fill(self, name: str, incarnation: str, save_map: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Copy data from the other nodes to an empty one, and let it serve, unless it loses its data again.
+
+        The mover passes ``save_map``, which fails unless its map is the latest.
+        """
         access, map, before = self._access, self._map, self._before
         # A claim from the future was made while the node's clock was ahead.
         if abs(self._replies[name].now_ms - before.markers[name].compared_ms) <= CLAIMED_MS:
             return  # A client of an earlier release takes no turn, and shows its work only by its claim.
-        sources = to_fill(map, name, self._reachable if map.strict else before.markers)
+        sources = to_fill(map, name, self._reachable if map.strict else before.markers, is_latest=bool(save_map))
         if sources is None:
             command = map.command("repair", "--accept-loss")
             self._survey.warn(
@@ -75,6 +78,8 @@ class NodeCopier:
         if map.strict or before.markers[name].began_as == STALE:
             incarnation = await self._empty(name, incarnation)
         await self._claim(name, incarnation)
+        if save_map is not None:
+            await save_map()
         await self._copy(job)
         for _ in range(FILL_TRIES):
             await self._survey.probe()

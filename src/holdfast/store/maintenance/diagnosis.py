@@ -232,16 +232,22 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
     return differing, complete
 
 
-def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
+def to_fill(
+    map: StoreMap, name: str, markers: Mapping[str, NodeMarker], *, is_latest: bool = False
+) -> dict[int, list[str]] | None:
     """Return the sources from which each partition of the node ``name`` is filled, or None if one has too few.
 
-    If it is among the new nodes of a partition, these are sources too: the move may be further than ``map`` says.
+    If it is among the new nodes of a partition, these are sources too, since the move may be further than ``map`` says.
+    That is not so if the map ``is_latest``.
     """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):
         old, *new = map.sets(partition)
         if any(name in kept for kept in (old, *new)):
-            found = [complete(map, kept, name, markers) for kept in (old, *(kept for kept in new if name in kept))]
+            found = [
+                complete(map, kept, name, markers)
+                for kept in (old, *(kept for kept in new if name in kept and not is_latest))
+            ]
             if None in found:
                 return None
             sources[partition] = list(dict.fromkeys(source for some in found for source in some or ()))

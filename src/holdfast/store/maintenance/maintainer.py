@@ -7,7 +7,7 @@ clients do the same after all, because each request names the epoch and the inca
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import NamedTuple
 
 from ..._util.messages import get_logger
@@ -15,6 +15,7 @@ from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data.marker import RETURNED, SERVING, SETTLE_S, STALE
 from ..transport.node_health import PROBE_S
 from .access import EFFORT, RepairCounts, StoreAccess, check_effort
+from .barrier import level_generations
 from .beats import keep_beats
 from .copying import NodeCopier
 from .diagnosis import (
@@ -122,6 +123,9 @@ class StoreMaintainer(NodeSurvey):
                     failed.add(need)
             await self.probe()
         await self._access.execute(keep_beats(self._access.map, self.replies, self.diagnosis.markers))
+        await self._access.execute(
+            level_generations(self._access.map, {one: self.replies[one].floor for one in self.reachable})
+        )
         await self._schedule()
         now = self._access.now()
         for need in [need for need, at in self._due.items() if at <= now]:
@@ -248,6 +252,14 @@ class StoreMaintainer(NodeSurvey):
         while self._access.now() < until and any(map(self._can_be_filled, self.diagnosis.needs)):
             await self._access.sleep(PROBE_S / 2)
             await self.round()
+
+    async def fill_for_move(self, save_map: Callable[[], Awaitable[None]]) -> None:
+        """Fill the nodes that only the mover can, since it alone knows that their partitions have not moved yet."""
+        await self.round()
+        for need in [need for need in self.diagnosis.needs if need.what == FILL and not self._can_be_filled(need)]:
+            await self._try(
+                need, self._copier(RepairTurn(self._access, _task(need))).fill(need.node, need.detail, save_map)
+            )
 
     def _can_be_filled(self, need: NodeNeed) -> bool:
         map = self._access.map

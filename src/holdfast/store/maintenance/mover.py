@@ -26,6 +26,7 @@ from .access import EFFORT, RepairCounts, StoreAccess, all_pages, check_effort, 
 from .barrier import raise_floors, read_floors, sound_floors
 from .diagnosis import complete, counts, diagnose, same_incarnations
 from .eviction import eviction_trouble
+from .maintainer import StoreMaintainer
 from .map_cell import ChangeProgress
 from .probing import probe
 from .repair import CopyJob, CopyPage, copy_page, drop_page
@@ -184,6 +185,8 @@ class DataMover:
                     "continue it later with `holdfast store apply`"
                 ) from why
             else:
+                maintainer = StoreMaintainer(self._access, effort=self._effort, founds=False)
+                await maintainer.fill_for_move(partial(self._write, self._storage.map))
                 await self._access.sleep(PAUSE_S * (0.5 + self._access.random()))
 
     async def _move_once(self, pending: Sequence[int]) -> None:

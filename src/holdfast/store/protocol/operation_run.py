@@ -196,9 +196,14 @@ class OperationRun:
         self.check_reachable((key,), self.context.map.write)
         tally = FenceTally(key, fence, awaited)
         tally.floor = self.floor  # to learn it anew it would have to ask twice, and a bare fence is promised only once
+        shown = self._health.generations.copy()
         yield from self.settle(tally)
         if not tally.settled:
             raise self.failed(Unavailable, "too few nodes answered", tally)
+        self._health.generations.update((name, floor.generation) for name, floor in tally.witnesses.items())
+        if any(shown.get(name, 1) < self.generation for name in tally.witnesses):
+            # A promise is a vote, so its generation must be known before: its node may have been filled since.
+            tally.votes.won = False
         return tally
 
     def pause(self) -> Operation[None]:
