@@ -110,19 +110,6 @@ local function write_marker(store, epoch, state, incarnation, run, compared)
   return data
 end
 
--- Return the node's state, incarnation and compared_ms, or nil and the refusal. ARGV[1] and ARGV[2] are the origin.
-local function admit()
-  local data = call('GET', KEYS[1])
-  if not data then return nil, {'-', 'unknown', ''} end
-  local store, epoch, state, incarnation, of, compared = marker_of(data)
-  if not store then return nil, {'L', data} end
-  if store ~= ARGV[1] then return nil, {'-', 'foreign', store} end
-  if of ~= run then return nil, {'-', 'unknown', ''} end
-  if tonumber(epoch) > tonumber(ARGV[2]) then return nil, {'-', 'later', epoch} end
-  if tonumber(epoch) < tonumber(ARGV[2]) then write_marker(store, ARGV[2], state, incarnation, of, compared) end
-  return state, incarnation, compared
-end
-
 local FLOOR = KEYS[1] and string.sub(KEYS[1], 1, -5) .. 'floor'
 
 local function write_floor(data)
@@ -195,6 +182,22 @@ local function other_layout(data)
   return string.byte(data, 1) ~= RECORDS and {'L', string.sub(data, 1, 1)}
 end
 """
+
+# The same as `StoreNode._admit`. ARGV[1] and ARGV[2] are the origin. What follows may use the marker's fields.
+ADMIT = r"""
+local marker = call('GET', KEYS[1])
+if not marker then return {'-', 'unknown', ''} end
+local store, epoch, state, incarnation, of, compared = marker_of(marker)
+if not store then return {'L', marker} end
+if store ~= ARGV[1] then return {'-', 'foreign', store} end
+if of ~= run then return {'-', 'unknown', ''} end
+if tonumber(epoch) > tonumber(ARGV[2]) then return {'-', 'later', epoch} end
+if tonumber(epoch) < tonumber(ARGV[2]) then write_marker(store, ARGV[2], state, incarnation, of, compared) end
+"""
+
+
+def admitting_script(body: str) -> Script:
+    return Script(NUMBERS, EXPIRING, BASE, ADMIT, body)
 
 
 def script(body: str) -> Script:

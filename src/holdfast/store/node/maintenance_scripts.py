@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .lua import script
+from .lua import admitting_script, script
 
 # KEYS: the marker, ``hinted``, ``none``, the beats. ARGV: the prefix of hints, and the fields of `ProbeNode`.
 PROBE = script(r"""
@@ -48,9 +48,7 @@ return reply
 """)
 
 # KEYS: the marker, the beats. ARGV: the origin, follows_ms, then pairs of a name and a beat.
-KEEP_BEATS = script(r"""
-local state, refusal = admit()
-if not state then return refusal end
+KEEP_BEATS = admitting_script(r"""
 local function at_ms(beat) return tonumber(string.match(beat or '0', '^%d+')) end
 for i = 4, #ARGV - 1, 2 do
   local stored = at_ms(call('HGET', KEYS[2], ARGV[i]))
@@ -76,9 +74,7 @@ return write_marker(ARGV[1], epoch, ARGV[3], ARGV[4], run, compared)
 """)
 
 # KEYS: the marker. ARGV: the fields of `ChangeState`, with '' for no change.
-CHANGE_STATE = script(r"""
-local state, incarnation, compared = admit()
-if not state then return incarnation end
+CHANGE_STATE = admitting_script(r"""
 if incarnation ~= ARGV[3] then return 0 end
 if ARGV[5] ~= '' then incarnation = ARGV[5] end
 if ARGV[6] ~= '' then compared = string.format('%.0f', math.max(0, milliseconds() - ARGV[6])) end
@@ -88,9 +84,7 @@ return 1
 """)
 
 # KEYS: the marker. ARGV: the fields of `RaiseFloor`.
-RAISE_FLOOR = script(r"""
-local state, incarnation = admit()
-if not state then return incarnation end
+RAISE_FLOOR = admitting_script(r"""
 if incarnation ~= ARGV[3] or adopt(0) ~= ARGV[4] then return 0 end
 write_floor(ARGV[5])
 return 1
@@ -167,9 +161,7 @@ return dropped
 """)
 
 # KEYS: the marker, the records. ARGV: the origin, a stamp for each record, the incarnation.
-DROP_RECORDS = script(r"""
-local state, incarnation = admit()
-if not state then return incarnation end
+DROP_RECORDS = admitting_script(r"""
 if ARGV[#ARGV - 1] ~= '' and ARGV[#ARGV - 1] ~= incarnation then return 0 end
 local dropped = 0
 for i = 2, #KEYS do
@@ -183,9 +175,7 @@ return dropped
 """)
 
 # KEYS: the marker, the records. ARGV: the origin, the generation, and for each record its stamp and its highest stamp.
-PURGE_RECORDS = script(r"""
-local state, refusal = admit()
-if not state then return refusal end
+PURGE_RECORDS = admitting_script(r"""
 if string.match(adopt(0), '^%d+ (%d+)') ~= ARGV[3] then return 0 end
 local purged = 0
 for i = 2, #KEYS do

@@ -131,7 +131,11 @@ class StoreNode:
 
     def do(self, request: NodeRequest) -> Any:
         """Execute a request, and return the reply. Raise `Misuse` for data of another layout."""
-        return _HANDLERS[type(request)](self, request)
+        handler, origin = _HANDLERS[type(request)], getattr(request, "origin", None)
+        if origin is None or isinstance(request, ProbeNode | JoinStore):
+            return handler(self, request)
+        marker = self._admit(origin)
+        return marker if isinstance(marker, NodeRefusal) else handler(self, request, marker)
 
     def free_expired(self, most: int = 250) -> None:
         """Look at the next ``most`` large values that expire, and replace those that are due by tombstones."""
@@ -159,10 +163,7 @@ class StoreNode:
         found = [self._storage.get(RECORDS, stored_key(RecordKey(*key))) for key in request.keys]
         return ValuesReply(reply.marker, found)
 
-    def _write_records(self, request: WriteRecords) -> WriteReply | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _write_records(self, request: WriteRecords, marker: NodeMarker) -> WriteReply | NodeRefusal:
         if not request.records:
             self._adopt(request.generation)
         elif not request.is_cache and request.generation < self._floor().least:
@@ -178,10 +179,7 @@ class StoreNode:
             highest.append(None if outcome == KEPT else record.highest)
         return WriteReply(marker.state, outcomes, highest)
 
-    def _raise_fence(self, request: RaiseFence) -> FenceReply | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _raise_fence(self, request: RaiseFence, marker: NodeMarker) -> FenceReply:
         old = self._record(request.key)
         outcome, record = records.promise(old, request.fence)
         if record is not old:
@@ -220,10 +218,7 @@ class StoreNode:
         else:
             self._storage.drop(TURNS, stored_key(key))
 
-    def _store_hints(self, request: StoreHints) -> int | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _store_hints(self, request: StoreHints, _: NodeMarker) -> int:
         space, kept = HINTS + request.node, 0
         room = MOST_HINTS - self._storage.count(space)
         for key, new in request.records:
@@ -243,10 +238,7 @@ class StoreNode:
             marker, hinted, self._now_ms(), self.run_id, process=self.process, beats=kept, floor=self._floor()
         )
 
-    def _keep_beats(self, request: KeepBeats) -> bool | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _keep_beats(self, request: KeepBeats, _: NodeMarker) -> bool:
         for node, beat in request.beats.items():
             data = self._storage.get(BEATS, node.encode())
             stored_ms = 0 if data is None else beats.unpack(data).at_ms
@@ -270,10 +262,7 @@ class StoreNode:
             NodeMarker(store, epoch, request.state, request.incarnation, self.run_id, compared_ms)
         )
 
-    def _change_state(self, request: ChangeState) -> bool | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _change_state(self, request: ChangeState, marker: NodeMarker) -> bool:
         if marker.incarnation != request.incarnation:
             return False
         incarnation = request.new_incarnation or request.incarnation
@@ -283,10 +272,7 @@ class StoreNode:
             self._adopt(1)
         return True
 
-    def _raise_floor(self, request: RaiseFloor) -> bool | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _raise_floor(self, request: RaiseFloor, marker: NodeMarker) -> bool:
         if (marker.incarnation, self._floor()) != (request.incarnation, request.present):
             return False
         self._storage.put(ITSELF, _FLOOR, request.raised.pack(), 0)
@@ -319,16 +305,10 @@ class StoreNode:
     def _drop_hints(self, request: DropHints) -> int:
         return self._drop(HINTS + request.node, request.records)
 
-    def _drop_records(self, request: DropRecords) -> int | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _drop_records(self, request: DropRecords, marker: NodeMarker) -> int:
         return self._drop(RECORDS, request.records if request.incarnation in ("", marker.incarnation) else ())
 
-    def _purge_records(self, request: PurgeRecords) -> int | NodeRefusal:
-        marker = self._admit(request.origin)
-        if isinstance(marker, NodeRefusal):
-            return marker
+    def _purge_records(self, request: PurgeRecords, _: NodeMarker) -> int:
         purged = 0
         for key, stamp, highest in request.records if request.generation == self._floor().generation else ():
             record = self._record(key)
@@ -399,7 +379,7 @@ class StoreNode:
         return dropped
 
 
-_HANDLERS: dict[type[NodeRequest], Callable[[StoreNode, Any], Any]] = {
+_HANDLERS: dict[type[NodeRequest], Callable[..., Any]] = {
     ReadRecords: StoreNode._read_records,  # pyright: ignore[reportPrivateUsage]
     ReadValues: StoreNode._read_values,  # pyright: ignore[reportPrivateUsage]
     WriteRecords: StoreNode._write_records,  # pyright: ignore[reportPrivateUsage]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..._transport.redis.script import Script
-from .lua import BASE, EXPIRING, NUMBERS, script
+from .lua import ADMIT, BASE, EXPIRING, NUMBERS, admitting_script, script
 
 # A plain write of one value comes before the helper functions, because defining those takes longer than the write.
 # Its reply is only the node's state.
@@ -35,9 +35,8 @@ WRITE_RECORDS = Script(
     EXPIRING,
     _PLAIN_WRITE,
     BASE,
+    ADMIT,
     r"""
-local state, refusal = admit()
-if not state then return refusal end
 local generation, sent = tonumber(ARGV[#ARGV - 2]), tonumber(ARGV[#ARGV - 1])
 if generation and #KEYS == 1 then
   adopt(ARGV[#ARGV - 2])
@@ -72,9 +71,7 @@ return reply
 )
 
 # Reply: the node's state, "k" for promised or "f" for refused, the record, and the floor.
-RAISE_FENCE = script(r"""
-local state, refusal = admit()
-if not state then return refusal end
+RAISE_FENCE = admitting_script(r"""
 local floor = adopt(ARGV[4])
 local data, fence = call('GET', KEYS[2]), ARGV[3]
 if not data or data == '' then data = ABSENT end
@@ -123,9 +120,7 @@ return ahead == 0 and 1 or 0
 
 # KEYS: the marker, the hints for a node, the set of such nodes. ARGV: the origin, the node, pairs of key and record.
 # If memory runs out, the rest is dropped silently, since an error would fail the other requests of the batch too.
-STORE_HINTS = script(r"""
-local state, refusal = admit()
-if not state then return refusal end
+STORE_HINTS = admitting_script(r"""
 local kept, room = 0, MOST_HINTS - call('HLEN', KEYS[2])
 for i = 4, #ARGV - 1, 2 do
   local old = call('HGET', KEYS[2], ARGV[i])
