@@ -92,7 +92,10 @@ def test_thousands_that_a_broken_connection_left_in_doubt_are_asked_for_together
     keeper.renew()  # from here on each is watched
     watcher = keeper.link.watcher
     assert watcher is not None
-    eventually(lambda: len(watcher._watches._watches) == COUNT and not watcher._checks._pending)
+    # A watch that etcd has not started when the connection breaks has missed nothing, so nobody would ask.
+    watches = watcher._watches._watches
+    eventually(lambda: sum(watch.started.done() for watch in list(watches.values())) == COUNT)
+    eventually(lambda: not watcher._checks._pending)
     heard, asked = set[str](), []
     report, exchange = checks.ClaimChecks._report, AsyncEtcdCalls.exchange
 
