@@ -18,6 +18,11 @@ def set_patience(client: Any, patience_s: float) -> None:
     client.session.patience_s = patience_s
 
 
+def owes_a_leave(client: Any) -> bool:
+    """Return whether a client has a claim whose leave the engine has yet to confirm."""
+    return bool(client.session.renewer.unreleased)
+
+
 def is_any_held(client: Any) -> bool:
     """Return whether a client still records an acquisition whose lease or block has not ended."""
     by_strand = client.session.held_leases.by_key.values()

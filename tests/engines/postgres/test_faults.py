@@ -16,10 +16,10 @@ from holdfast.lab.proxy import TcpProxy, existing, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import as_user, binary, new_folder
 from holdfast.model import Change
-from tests.support.client_control import renew_now, set_patience
+from tests.support.client_control import owes_a_leave, renew_now, set_patience
 from tests.support.peer import Peer
 from tests.support.postgres_live import LivePostgres, behind, call_of
-from tests.support.redis_live import Waiter, gone, renewed
+from tests.support.redis_live import Waiter, renewed
 
 pytestmark = pytest.mark.live
 
@@ -166,8 +166,7 @@ def test_an_enter_that_comes_after_its_owner_gave_up_leaves_no_orphan(
     proxy.hold_back(call_of("enter"))
     with pytest.raises(Unavailable, match="the enter request to postgres failed"):
         client.lock("x").acquire(timeout_s=0.1)
-    gone(server, "x")
-    client.ping()
+    eventually(lambda: not owes_a_leave(client))  # on a busy machine it is sent in the background
     proxy.deliver_held()
     assert server.claims("x") == ()
     client.lock("x").acquire(timeout_s=20).release()

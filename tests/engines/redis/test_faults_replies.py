@@ -16,9 +16,10 @@ from holdfast.engines.redis.engine import RedisEngine
 from holdfast.engines.redis.lock_scripts import DELETE_LOCK, ENTER_LOCK, LEAVE_LOCK, RENEW_LOCKS
 from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy
+from holdfast.lab.servers import eventually
 from holdfast.model import Change, Claim, Fence, Turnstile
-from tests.support.client_control import renew_now
-from tests.support.redis_live import LiveRedis, Waiter, gone, renewed
+from tests.support.client_control import owes_a_leave, renew_now
+from tests.support.redis_live import LiveRedis, Waiter, renewed
 
 pytestmark = pytest.mark.live
 
@@ -201,8 +202,7 @@ def test_an_enter_that_comes_after_its_owner_gave_up_leaves_no_orphan(
     proxy.hold_back(ENTER_LOCK.by_sha)
     with pytest.raises(Unavailable, match="the enter request to redis failed"):
         client.lock("x").acquire(timeout_s=0.1)
-    gone(server, "x")
-    client.ping()
+    eventually(lambda: not owes_a_leave(client))  # on a busy machine it is sent in the background
     proxy.deliver_held()
     assert server.claims("x") == ()
     client.lock("x").acquire(timeout_s=60).release()
