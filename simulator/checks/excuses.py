@@ -53,6 +53,7 @@ EXCUSES: dict[str, Excuse] = {
     "zombies": Excuse((A.ONE_PRIMARY,)),
     "rate": Excuse(RECORDS, during=True),
     "once: twice": Excuse(RECORDS, during=True),
+    "rounds: short": Excuse((A.ONE_PRIMARY,)),  # the old primary still lists a party that has left on the new one
     "counts: missed": Excuse(EXCLUSION, during=True),
     "hand-over: the same": Excuse(EXCLUSION, during=True),
     "hand-over: stale": Excuse(EXCLUSION),

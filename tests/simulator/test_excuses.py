@@ -47,6 +47,14 @@ def test_a_breach_excuses_only_the_checks_that_rest_on_its_assumption() -> None:
     assert not any(passes(broken(assumption), "tokens") for assumption in Assumption)
 
 
+def test_only_a_second_primary_excuses_a_short_round_of_a_barrier() -> None:
+    def is_excused(assumption: Assumption) -> bool:
+        event = {"at": 11.5, "what": "done", "who": "h0", "key": "barrier:x"}
+        return excuses.excuse("rounds: short", [event], "x", broken(assumption)) is not None
+
+    assert list(filter(is_excused, Assumption)) == [Assumption.ONE_PRIMARY]
+
+
 def test_the_pause_of_one_host_does_not_excuse_the_lost_lease_of_another() -> None:
     breaches = broken(Assumption.RUNNING, host="h0")
     assert passes(breaches, "fault_free", who="h0")
