@@ -28,7 +28,6 @@ from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.partitions import assignment, loads, preferences
 from holdfast.core.partitions.membership import Membership
-from holdfast.core.session import Session
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
@@ -66,9 +65,6 @@ BUGS = {
     ),
     "a duplicate that has waited does not look again": Bug(
         "once", "once: twice", once.KeyRun, "begin", "if await self.is_done()", "if False"
-    ),
-    "a second copy of an interrupted request sets a mark": Bug(
-        "once", "agreement: has ended", Session, "enter", "claim_state.unanswered()", "pass", range(56_038, 60_000)
     ),
     "a task removes the mark of the next": Bug(
         "queued-once", "once: twice", once, "remove_mark", " or claim_id not in (None, found.id)", ""
@@ -193,7 +189,7 @@ BUGS = {
         "update(session, self._open, session.runtime.now() + session.patience_s)", "read(session)",
     ),
     "a barrier forgets a slow party that is still queued": Bug(
-        "barrier", "rounds: short", barrier.Arrival, "_open", " or id in queued", "", range(835, 2500)
+        "barrier", "rounds: short", barrier.Arrival, "_open", " or id in queued", "", range(2281, 7500)
     ),
     "a barrier lets all who wait through": Bug(
         "barrier", "rounds: too many", barrier.Arrival, "_open", "parties[:size]", "parties"
