@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import permutations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from holdfast.errors import Misuse
@@ -65,9 +65,11 @@ def test_a_write_that_is_sent_again_changes_nothing_more(there: Record, new: Rec
 
 
 @given(records, stamps)
+@example(ABSENT, WriteStamp(0, 0, 1))
 def test_a_promise_that_is_sent_again_changes_nothing_more(there: Record, fence: WriteStamp) -> None:
     outcome, stands = promise(there, fence)
-    assert promise(stands, fence) == (outcome, stands)
+    # A purge drops a bare fence that it finds unchanged, so that one must not confirm a promise again.
+    assert promise(stands, fence) == (FENCED if stands.stamp == NONE else outcome, stands)
 
 
 @given(records, st.lists(st.one_of(records, stamps), max_size=6))
