@@ -13,7 +13,7 @@ from holdfast.hooks import RouteEvent
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, NUDGE, Signal
-from holdfast.routing.routes import FIRST_RETRIES
+from holdfast.routing.routes import FIRST_RETRIES, Try
 
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
@@ -22,8 +22,9 @@ from .base import Workload
 
 TIMEOUT_S, ANSWER_S, THINK_S = 0.2, 0.02, 0.05
 TROUBLE_S, CALLS = 2.0, 60
-RESTED_S = 7.0
-"""After how long every rest is over: the longest is 3 s, stretched twice by a timeout."""
+WARM_S = 0.5
+RESTED_S = 31.0
+"""After how long every rest is over, even one that a paused host took for the time of a failure."""
 
 
 class Fleet:
@@ -41,11 +42,14 @@ class Fleet:
             for node in random.sample(self.nodes, random.choice((1, 1, 2, len(self.nodes))))
         }
         self.retries = FIRST_RETRIES if len(self.troubles) == 1 else 3.0
+        self.has_payments = random.random() < 0.5
         self.changes = random.random() < 0.3
         self.options: dict[str, Any] = {
             "retry_share": random.choice((0.0, 0.2)),
             "hedge_s": random.choice((None, None, 0.05)),
             "max_load": random.choice((None, None, 1.25)),
+            "max_avoided": random.choice((0.5, 1.0)),
+            "warm_s": random.choice((0.0, WARM_S)),
         }
 
     def trouble(self, node: str, now: float) -> str:
@@ -60,18 +64,21 @@ class SimulatedRouter(aio.Router):
         self._runtime, self._now, self._random = host.runtime, host.runtime.now, host.runtime.random
         super().__init__(ring, **options)
 
-    def _start(self, send: Callable[[str], Awaitable[Any]], node: str) -> Any:
+    def _start(self, send: Callable[[str], Awaitable[Any]], current: Try) -> Any:
         future = Future[str]()
         future.set_running_or_notify_cancel()
 
         async def run() -> None:
             try:
-                future.set_result(await send(node))
+                future.set_result(await send(current.node))
             except OSError as error:
                 future.set_exception(error)
 
         self._runtime.spawn(run(), "send")
         return future
+
+    def _discard(self, future: Any) -> None:
+        pass  # a simulated try runs to its end
 
     async def _wait(self, running: Collection[Any], timeout_s: float | None) -> None:
         mailbox = self._runtime.mailbox()
@@ -113,22 +120,24 @@ class Routing(Workload):
         for _ in range(CALLS):
             if fleet.changes and host.random.random() < 0.05:
                 (ring.remove_node if fleet.nodes[0] in ring else ring.add_node)(fleet.nodes[0])
-            await self._call(host, host.random.randrange(1000))
-            avoided = router.avoided()
-            expect(
-                host, 2 * len(avoided) <= len(ring) and all(node in ring for node in avoided), "at most half is avoided"
-            )
+            is_payment = fleet.has_payments and host.random.random() < 0.3
+            await self._call(host, host.random.randrange(1000), is_repeatable=not is_payment)
+            avoided, most = router.avoided(), min(len(ring) - 1, len(ring) * fleet.options["max_avoided"])
+            expect(host, len(avoided) <= most and all(node in ring for node in avoided), "not too many are avoided")
             await host.runtime.sleep(THINK_S * host.random.random())
         if host.working == 1:  # the other tasks are done
             await host.runtime.sleep(max(0.0, TROUBLE_S - host.environment.scheduler.now) + RESTED_S)
-            for node in ring.nodes:
-                key = next(key for key in range(1000) if ring.get_node(key) == node)
+            keys = {node: next(key for key in range(1000) if ring.get_node(key) == node) for node in ring.nodes}
+            for key in keys.values():
+                await self._call(host, key)  # a trial
+            await host.runtime.sleep(2 * WARM_S)
+            for node, key in keys.items():
                 answer = await self._call(host, key)
                 expect(host, answer == node, "a node that is well again is taken back", node=node)
             expect(host, not router._routes._load, "each try has ended")
         return True
 
-    async def _call(self, host: Host, key: int) -> str:
+    async def _call(self, host: Host, key: int, is_repeatable: bool = True) -> str:
         fleet: Fleet = host.memory["fleet"]
         router, runtime, scheduler, id = host.memory["router"], host.runtime, host.environment.scheduler, host.new_id()
         is_first = True
@@ -136,7 +145,9 @@ class Routing(Workload):
         async def send(node: str) -> str:
             nonlocal is_first
             trouble = fleet.trouble(node, scheduler.now)
-            host.note("send", call=id, node=node, trouble=trouble, first=is_first, start=host.starts)
+            host.note(
+                "send", call=id, node=node, trouble=trouble, first=is_first, once=not is_repeatable, start=host.starts
+            )
             is_first = False
             await runtime.sleep({"refuses": 0.001, "stopped": TIMEOUT_S}.get(trouble, ANSWER_S * host.random.random()))
             if trouble:
@@ -146,12 +157,12 @@ class Routing(Workload):
         answer, began = "", scheduler.now
         try:
             with Exposed(host):
-                answer = await router.call(key, send)
+                answer = await router.call(key, send, repeatable=is_repeatable)
         except OSError:
             answer = "failed"
         except Interrupted:
             pass
-        host.note("answer", call=id, node=answer, since=began, start=host.starts)
+        host.note("answer", call=id, node=answer, since=began, once=not is_repeatable, start=host.starts)
         return answer
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
@@ -167,7 +178,7 @@ def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
     trials: dict[object, str] = {}  # the call that tests each avoided node
     calls: dict[str, list[str]] = {}
     free: set[str] = set()
-    misses = Counter[object]()
+    misses, reached = Counter[object](), Counter[str]()
     for event in events:
         router = event.get("who"), event.get("start")
         route, call = (router, event.get("node")), event.get("call", "")
@@ -176,9 +187,12 @@ def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
             trials.pop(route, None)
         elif event["what"] == "send":
             verdict.checked += 1
-            if event["node"] in calls.setdefault(call, []) or len(calls[call]) > 3:
+            if event["node"] in calls.setdefault(call, []) or reached[call] > 3:
                 verdict.add("again", f"{call} is sent to {event['node']} after {calls[call]}", event)
+            if event["once"] and calls[call]:
+                verdict.add("twice", f"{call} must not be repeated, and is sent to {event['node']} too", event)
             calls[call].append(event["node"])
+            reached[call] += event["trouble"] != "refuses"
             earned = fleet.options["retry_share"] if event["first"] else -(call not in free)
             free.discard(call)
             budgets[router] = budgets.get(router, fleet.retries) + earned
@@ -190,11 +204,12 @@ def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
                     verdict.add("trials", f"{call} and {trials[route]} test {event['node']} at once", event)
                 trials[route] = call
             misses[route] += bool(event["trouble"])
-            # Each task may be caught once, three hedges may have to win, and the rests leave time for six trials.
+            # Each task may be caught once, three failures make a run, and the rests leave time for six trials.
             if survives and misses[route] == plan.tasks + 10:
                 verdict.add("pestered", f"{event['who']} does not leave {event['node']} alone", event)
         elif event["what"] == "answer":
             trials = {tested: trial for tested, trial in trials.items() if trial != call}
-            if survives and (event["node"] == "failed" or event["at"] - event["since"] > 1.01 * (TIMEOUT_S + ANSWER_S)):
+            has_failed = event["node"] == "failed" and not event["once"]
+            if survives and (has_failed or event["at"] - event["since"] > 1.01 * (TIMEOUT_S + ANSWER_S)):
                 verdict.add("felt", f"{call} failed or took too long, though only one node had trouble", event)
     return verdict

@@ -46,7 +46,8 @@ _NAMES = {
     "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Placement Rendezvous",
     "placement.plan": "KeyStep Plan RangeStep Step",
     "routing.group_ring": "GroupRing",
-    "routing.router": "Router",
+    "routing.outcomes": "RouteOutcome",
+    "routing.router": "RouteTry Router current_try",
     "store.client.admin": "PlannedChange StoreAdmin",
     "store.client.blocking": "ShardedStore",
     "store.client.bulk": "Restored StoredItem",
@@ -121,7 +122,10 @@ if TYPE_CHECKING:
     from .placement.plan import RangeStep as RangeStep
     from .placement.plan import Step as Step
     from .routing.group_ring import GroupRing as GroupRing
+    from .routing.outcomes import RouteOutcome as RouteOutcome
     from .routing.router import Router as Router
+    from .routing.router import RouteTry as RouteTry
+    from .routing.router import current_try as current_try
     from .store.client.admin import PlannedChange as PlannedChange
     from .store.client.admin import StoreAdmin as StoreAdmin
     from .store.client.blocking import ShardedStore as ShardedStore

@@ -3,123 +3,261 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
+import ssl
+import struct
+import subprocess
+import sys
 import threading
 import urllib.request
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
 
+import aiohttp
 import httpx
+import psycopg
+import pymemcache
 import pytest
 import redis
 import requests
 import trio
+import urllib3
 
 import holdfast
 from holdfast import HashRing
 
 
-def with_requests(port: int) -> None:
+class Target(NamedTuple):
+    port: int
+    timeout_s: float = 30.0
+    is_secure: bool = False
+
+    @property
+    def url(self) -> str:
+        return f"http{'s' * self.is_secure}://127.0.0.1:{self.port}"
+
+    @property
+    def context(self) -> ssl.SSLContext | None:
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if self.is_secure else None
+
+
+def with_requests(target: Target) -> None:
     with requests.Session() as session:
         session.trust_env = False
-        session.get(f"http://127.0.0.1:{port}", timeout=30)
+        session.get(target.url, timeout=target.timeout_s)
 
 
-def with_urllib(port: int) -> None:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"http://127.0.0.1:{port}", timeout=30) as reply:
+def with_urllib(target: Target) -> None:
+    handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=target.context)
+    with urllib.request.build_opener(*handlers).open(target.url, timeout=target.timeout_s) as reply:
         reply.read()
 
 
-def with_httpx(port: int) -> None:
-    httpx.get(f"http://127.0.0.1:{port}", trust_env=False, verify=False, timeout=30)
+def with_urllib3(target: Target) -> None:
+    with urllib3.PoolManager(retries=0) as pool:
+        pool.request("GET", target.url, timeout=target.timeout_s)
 
 
-def with_redis(port: int) -> None:
-    connection = redis.Connection(host="127.0.0.1", port=port)
-    connection.send_command("PING")
-    connection.read_response()
+def with_httpx(target: Target) -> None:
+    httpx.get(target.url, trust_env=False, verify=False, timeout=target.timeout_s)
 
 
-def with_streams(port: int) -> None:
+def with_async_httpx(target: Target) -> None:
     async def ask() -> None:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        try:
-            await reader.readexactly(999)
-        finally:
-            writer.close()
-            await writer.wait_closed()
+        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=target.timeout_s) as client:
+            await client.get(target.url)
 
     asyncio.run(ask())
 
 
-def assert_is_routed_round(fail: Callable[[], object]) -> None:
-    ring = HashRing(["a", "b"])
-    first, second = ring.get_nodes("key", 2)
-    router = holdfast.Router(ring)
-    assert router.call("key", lambda node: fail() if node == first else node) == second
-    assert list(router.avoided()) == [first]
+def with_aiohttp(target: Target) -> None:
+    async def ask() -> None:
+        async with aiohttp.request("POST", target.url, timeout=aiohttp.ClientTimeout(target.timeout_s)) as reply:
+            await reply.read()
+
+    asyncio.run(ask())
 
 
-def assert_refusal_is_routed_round(connect: Callable[[int], object]) -> None:
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        assert_is_routed_round(lambda: connect(closed.getsockname()[1]))
+def with_redis(target: Target) -> None:
+    kind = redis.SSLConnection if target.is_secure else redis.Connection
+    connection = kind(host="127.0.0.1", port=target.port, socket_timeout=target.timeout_s)
+    connection.send_command("PING")
+    connection.read_response()
 
 
-@pytest.mark.parametrize("connect", [with_requests, with_urllib, with_httpx, with_redis, with_streams])
-def test_a_refused_connection_is_a_failure(connect: Callable[[int], None]) -> None:
-    assert_refusal_is_routed_round(connect)
+def with_pymemcache(target: Target) -> None:
+    pymemcache.Client(("127.0.0.1", target.port), timeout=target.timeout_s, tls_context=target.context).get("key")
 
 
-def test_a_refusal_within_a_group_of_errors_is_a_failure() -> None:
-    assert_refusal_is_routed_round(lambda port: trio.run(trio.open_tcp_stream, "127.0.0.1", port))
+def with_psycopg(target: Target) -> None:
+    mode = "require" if target.is_secure else "disable"
+    psycopg.connect(host="127.0.0.1", port=target.port, sslmode=mode, connect_timeout=max(2, int(target.timeout_s)))
 
 
-def test_a_host_that_refuses_at_each_of_its_addresses_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.socket() as other:
-        other.bind(("127.0.0.1", 0))
+def with_streams(target: Target) -> None:
+    async def ask() -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", target.port, ssl=target.context)
+        with contextlib.closing(writer):
+            writer.write(b"?")
+            await asyncio.wait_for(reader.readexactly(999), target.timeout_s)
 
-        def look_up(host: str, port: int, *_: object) -> list[Any]:
-            addresses = ("127.0.0.1", port), other.getsockname()
-            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", address) for address in addresses]
-
-        monkeypatch.setattr(socket, "getaddrinfo", look_up)
-        assert_refusal_is_routed_round(lambda port: asyncio.run(asyncio.open_connection("localhost", port)))
+    asyncio.run(ask())
 
 
-CUT_SHORT = {
-    "no reply": b"",
-    "half a body": b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab",
-    "one chunk": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n",
+HTTP = with_requests, with_urllib, with_urllib3, with_httpx, with_async_httpx, with_aiohttp
+CLIENTS = (*HTTP, with_redis, with_pymemcache, with_psycopg, with_streams)
+
+TROUBLES = "refuses", "resets", "hangs up", "hangs", "fails TLS"
+
+REPLIES = {
+    "hangs up": b"",
+    "fails TLS": b"\x15\x03\x03\x00\x02\x02\x28",  # the alert "handshake failure"
+    "sends half a body": b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab",
+    "sends one chunk": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n",
 }
 
 
-@pytest.mark.parametrize(
-    ("connect", "reply"),
-    [
-        *((connect, reply) for connect in (with_requests, with_urllib, with_httpx) for reply in CUT_SHORT),
-        (with_redis, "no reply"),
-        (with_streams, "no reply"),
-    ],
-)
-def test_a_server_that_dies_while_it_answers_has_failed(connect: Callable[[int], None], reply: str) -> None:
-    accepted: list[socket.socket] = []
+@contextlib.contextmanager
+def server_that(does: str) -> Iterator[Target]:
+    def serve(connection: socket.socket) -> None:
+        with contextlib.suppress(OSError), connection:
+            if connection.recv(65536) == struct.pack(">II", 8, 80877103):  # PostgreSQL asks before it begins TLS
+                connection.sendall(b"S")
+                connection.recv(65536)
+            if does == "resets":
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                return
+            connection.sendall(REPLIES[does])
+            connection.shutdown(socket.SHUT_WR)
+            connection.settimeout(1)
+            while connection.recv(65536):  # a close with unread data would reset the connection
+                pass
 
-    def serve() -> None:
-        accepted.append(listener.accept()[0])
-        if connect is not with_streams:
-            accepted[0].recv(65536)
-        accepted[0].sendall(CUT_SHORT[reply])
-        accepted[0].shutdown(socket.SHUT_WR)  # a close with unread data would reset the connection
+    def accept() -> None:
+        while not over.is_set():
+            with contextlib.suppress(TimeoutError):
+                serve(listener.accept()[0])
 
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(30)
-        server = threading.Thread(target=serve)
-        server.start()
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        listener.settimeout(0.02)
+        if does != "refuses":
+            listener.listen()
+        over, thread = threading.Event(), threading.Thread(target=int if does in ("refuses", "hangs") else accept)
+        thread.start()
         try:
-            assert_is_routed_round(lambda: connect(listener.getsockname()[1]))
+            yield Target(listener.getsockname()[1], 0.1 if does == "hangs" else 30.0, does == "fails TLS")
         finally:
-            server.join()
-            for one in accepted:
-                one.close()
+            over.set()
+            thread.join()
+
+
+def routed(fail: Callable[[], object], **options: Any) -> tuple[bool, bool]:
+    """Return whether a call whose first node runs ``fail`` reaches the second, and whether the first is blamed."""
+    ring = HashRing(["a", "b"])
+    first, second = ring.get_nodes("key", 2)
+    router, answer = holdfast.Router(ring, failures=1, **options), None
+    with contextlib.suppress(Exception):
+        answer = router.call("key", lambda node: fail() if node == first else node)
+    return answer == second, first in router.avoided()
+
+
+@pytest.mark.parametrize("does", TROUBLES)
+@pytest.mark.parametrize("connect", CLIENTS)
+def test_a_server_that_does_not_answer_has_failed(connect: Callable[[Target], None], does: str) -> None:
+    with server_that(does) as target:
+        assert routed(lambda: connect(target)) == (True, True)
+
+
+@pytest.mark.parametrize("does", ["sends half a body", "sends one chunk"])
+@pytest.mark.parametrize("connect", HTTP)
+def test_a_server_that_dies_while_it_answers_has_failed(connect: Callable[[Target], None], does: str) -> None:
+    with server_that(does) as target:
+        assert routed(lambda: connect(target)) == (True, True)
+
+
+@pytest.mark.parametrize("does", ["refuses", "resets", "hangs"])
+@pytest.mark.parametrize("connect", HTTP)
+@pytest.mark.parametrize(
+    "options",
+    [{"retry_on": ConnectionRefusedError}, {"repeatable": False, "unsent_on": ConnectionRefusedError}],
+    ids=["retry_on", "unsent_on"],
+)
+def test_a_refusal_is_told_from_other_failures(connect: Callable[[Target], None], does: str, options: Any) -> None:
+    with server_that(does) as target:
+        assert routed(lambda: connect(target), **options) == (does == "refuses", True)
+
+
+def test_a_refusal_within_a_group_of_errors_is_a_failure() -> None:
+    with server_that("refuses") as target:
+        assert routed(lambda: trio.run(trio.open_tcp_stream, "127.0.0.1", target.port)) == (True, True)
+
+
+def test_a_host_that_refuses_at_each_of_its_addresses_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+    with server_that("refuses") as one, server_that("refuses") as other:
+        found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", each.port)) for each in (one, other)]
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_: found)
+        assert routed(lambda: asyncio.run(asyncio.open_connection("localhost", one.port))) == (True, True)
+
+
+def test_a_full_pool_is_the_clients_own_trouble() -> None:
+    limits = httpx.Limits(max_connections=0)
+    with server_that("hangs") as target, httpx.Client(trust_env=False, verify=False, limits=limits) as client:
+        assert routed(lambda: client.get(target.url, timeout=0.01)) == (True, False)
+
+
+def try_grpc() -> None:
+    import grpc
+
+    def ask(target: Target, api: Any = grpc) -> Any:
+        address, options = f"ipv4:127.0.0.1:{target.port}", [("grpc.enable_http_proxy", 0)]
+        if target.is_secure:
+            channel = api.secure_channel(address, grpc.ssl_channel_credentials(), options)
+        else:
+            channel = api.insecure_channel(address, options)
+        return channel.unary_unary("/Echo/Say")(b"", timeout=target.timeout_s)
+
+    async def ask_async(target: Target) -> None:
+        await ask(target, grpc.aio)
+
+    for does in TROUBLES:
+        with server_that(does) as target:
+            assert routed(partial(ask, target)) == (True, True), does
+            assert routed(partial(asyncio.run, ask_async(target))) == (True, True), does
+    server = grpc.server(ThreadPoolExecutor(1))
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    assert routed(partial(ask, Target(port))) == (False, False), "UNIMPLEMENTED is an answer"
+    server.stop(0).wait()
+
+
+def test_a_grpc_server_has_failed_if_it_does_not_answer() -> None:
+    """gRPC gets a process of its own, since its threads and its handlers for forks would disturb other tests."""
+    code = "from tests.routing.test_failures import try_grpc; try_grpc()"
+    subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[2], check=True, timeout=150)
+
+
+@pytest.mark.parametrize(
+    ("error", "has_failed"),
+    [
+        (redis.BusyLoadingError(), True),
+        (redis.ResponseError(), False),
+        (psycopg.errors.AdminShutdown(), True),
+        (psycopg.errors.TooManyConnections(), True),
+        (psycopg.errors.ConnectionFailure(), True),
+        (psycopg.errors.DeadlockDetected(), False),
+        (psycopg.errors.QueryCanceled(), False),
+        (requests.HTTPError(), False),
+        (FileNotFoundError(), False),
+    ],
+    ids=repr,
+)
+def test_an_error_that_a_server_sends_is_a_failure_only_if_it_cannot_serve(error: Exception, has_failed: bool) -> None:
+    def fail() -> None:
+        raise error
+
+    assert routed(fail) == (has_failed, has_failed)

@@ -14,7 +14,6 @@ import threading
 import urllib.error
 import urllib.request
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -25,60 +24,16 @@ from prometheus_client import CollectorRegistry
 
 import holdfast
 from holdfast import HashRing, Misuse, Unsupported, aio, hooks
-from holdfast._runtime.threads import drive
-from holdfast.routing.router import RouterBase
-from holdfast.routing.routes import FIRST_RETRIES, TRIAL_S
-
-FIVE = ("a", "b", "c", "d", "e")
+from holdfast.routing.routes import FIRST_RETRIES, MOST_REST_S
+from tests.routing.fleet import FIVE, Fleet
 
 
-class Fleet:
-    """Nodes that answer with their names, or raise what the test says, and a router of either API before them."""
-
-    now = 0.0
-
-    def __init__(self, kind: Any) -> None:
-        self.kind = kind
-        self.open()
-
-    def open(self, nodes: Any = FIVE, **options: Any) -> None:
-        self.ring, self.events = HashRing(nodes), list[hooks.RouteEvent]()
-        self.errors: dict[str, BaseException] = {}
-        self.sent: list[str] = []
-        self.router = self.kind(self.ring, **{"hooks": [self.events.append], **options})
-
-    def key_of(self, node: str) -> int:
-        return next(key for key in range(1000) if self.ring.get_node(key) == node)
-
-    def refuse(self, *nodes: str) -> None:
-        self.errors = {node: ConnectionRefusedError("refused") for node in nodes}
-
-    def call(self, key: Any, meanwhile: Callable[[str], object] = str) -> Any:
-        """Make a call. ``meanwhile`` runs while a node has it, as other threads or tasks would."""
-
-        def send(node: str) -> str:
-            self.sent.append(node)
-            error = self.errors.get(node)
-            meanwhile(node)
-            if error is not None:
-                raise error
-            return node
-
-        async def send_async(node: str) -> str:
-            return send(node)
-
-        return drive(self.router.call(key, send_async)) if self.kind is aio.Router else self.router.call(key, send)
-
-    def kinds(self) -> list[str]:
-        return [event.kind for event in self.events]
-
-
-@pytest.fixture(params=["sync", "aio"])
-def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Fleet:
-    monkeypatch.setattr(RouterBase, "_now", staticmethod(lambda: made.now))
-    monkeypatch.setattr(RouterBase, "_random", staticmethod(lambda: 1.0))
-    made = Fleet(holdfast.Router if request.param == "sync" else aio.Router)
-    return made
+@pytest.fixture
+def fleet(fleet: Fleet) -> Fleet:
+    """Here one failure is evidence enough, and a node gets all its keys at once."""
+    fleet.options = {"failures": 1, "warm_s": 0}
+    fleet.open()
+    return fleet
 
 
 def test_only_the_keys_of_a_failing_node_move_and_each_to_its_next_node(fleet: Fleet) -> None:
@@ -90,7 +45,7 @@ def test_only_the_keys_of_a_failing_node_move_and_each_to_its_next_node(fleet: F
     assert fleet.router.avoided() == {"a": "ConnectionRefusedError: refused"}
 
 
-@pytest.mark.parametrize("idle_s", [0, 10 * TRIAL_S])
+@pytest.mark.parametrize("idle_s", [0, 10 * MOST_REST_S])
 def test_a_node_is_tested_by_one_call_at_a_time_and_taken_back(fleet: Fleet, idle_s: float) -> None:
     key = fleet.key_of("a")
     fleet.refuse("a")
@@ -102,7 +57,7 @@ def test_a_node_is_tested_by_one_call_at_a_time_and_taken_back(fleet: Fleet, idl
     beside: list[str] = []
 
     def meanwhile(_: str) -> None:
-        fleet.now += TRIAL_S - 1
+        fleet.now += MOST_REST_S - 1
         beside.append(fleet.call(key))
 
     assert (fleet.call(key, meanwhile), beside) == ("a", [other])
@@ -110,7 +65,7 @@ def test_a_node_is_tested_by_one_call_at_a_time_and_taken_back(fleet: Fleet, idl
     assert fleet.kinds() == ["failed", "avoided", "retried", "restored"]
 
 
-@pytest.mark.parametrize(("timeout_s", "longest_s"), [(0, 3), (1, 30)])
+@pytest.mark.parametrize(("timeout_s", "longest_s"), [(0, 1), (1, 10), (5, 30)])
 def test_rests_double_up_to_a_bound_and_are_longer_after_timeouts(fleet: Fleet, timeout_s: int, longest_s: int) -> None:
     key, tested = fleet.key_of("a"), list[float]()
     fleet.errors["a"] = TimeoutError()
@@ -124,7 +79,7 @@ def test_rests_double_up_to_a_bound_and_are_longer_after_timeouts(fleet: Fleet, 
         fleet.call(key, wait)
         fleet.now += longest_s / 100
     rests = [after - before - timeout_s for before, after in zip(tested, tested[1:], strict=False)]  # noqa: RUF007
-    expected = [min(longest_s, longest_s / 30 * 2**number) for number in range(7)]
+    expected = [min(longest_s, max(0.1, timeout_s) * 2**number) for number in range(7)]
     assert rests == pytest.approx(expected, abs=longest_s / 90)
 
 
@@ -142,7 +97,7 @@ def test_a_trial_that_is_cancelled_or_hangs_lets_another_begin(fleet: Fleet) -> 
     def hang(node: str) -> None:
         if node == "a":
             fleet.refuse()
-            fleet.now += TRIAL_S
+            fleet.now += MOST_REST_S
             assert fleet.call(key) == "a"
 
     assert fleet.call(key, hang) != "a"
@@ -155,42 +110,51 @@ def test_an_answer_to_a_call_from_before_the_failure_does_not_bring_a_node_back(
     assert list(fleet.router.avoided()) == ["a"]
 
 
-@pytest.mark.parametrize(("nodes", "most"), [("a", 0), ("ab", 1), ("abcde", 2)])
-def test_when_all_fail_half_is_avoided_and_retries_stay_in_the_budget(fleet: Fleet, nodes: str, most: int) -> None:
+@pytest.mark.parametrize("nodes", ["a", "ab", "abcde"])
+def test_when_all_fail_none_is_avoided_and_retries_stay_in_the_budget(fleet: Fleet, nodes: str) -> None:
     fleet.open(list(nodes))
     fleet.refuse(*nodes)
     for key in range(400):
         with pytest.raises(ConnectionRefusedError, match="the router tried"):
             fleet.call(key)
-        assert len(fleet.router.avoided()) <= most
+    assert not fleet.router.avoided()
+    assert len(fleet.sent) - 400 == pytest.approx(FIRST_RETRIES + 0.2 * 400 if len(nodes) > 1 else 0, abs=1)
+    assert ("throttled" in fleet.kinds()) == (len(nodes) > 1)
+
+
+@pytest.mark.parametrize(("share", "most"), [(0, 0), (0.5, 2), (1, 4)])
+def test_no_more_than_max_avoided_is_avoided(fleet: Fleet, share: float, most: int) -> None:
+    fleet.open(max_avoided=share)
+    fleet.refuse(*"abcd")
+    assert {fleet.call(key) for key in range(50)} == {"e"}
     assert len(fleet.router.avoided()) == most
-    assert len(fleet.sent) - 400 == pytest.approx(FIRST_RETRIES + 0.2 * 400 if most else 0, abs=1)
-    assert ("throttled" in fleet.kinds()) == bool(most)
 
 
-def test_after_all_have_failed_calls_reach_those_that_came_back(fleet: Fleet) -> None:
+@pytest.mark.parametrize("back", "abc")
+def test_after_all_have_failed_calls_reach_those_that_came_back(fleet: Fleet, back: str) -> None:
     fleet.open(["a", "b", "c"])
     fleet.refuse("a", "b", "c")
     with pytest.raises(ConnectionRefusedError):
         fleet.call(0)
-    (avoided,) = fleet.router.avoided()
-    del fleet.errors[avoided]
-    assert {fleet.call(key) for key in range(20)} == {avoided}
+    del fleet.errors[back]
+    assert {fleet.call(key) for key in range(20)} == {back}
 
 
 def test_trials_cost_a_call_neither_budget_nor_one_of_its_tries(fleet: Fleet) -> None:
-    fleet.open(tries=1, retry_share=0)
+    fleet.open(tries=2, retry_share=0)
     key = fleet.key_of("a")
     fleet.refuse("a")
-    with pytest.raises(ConnectionRefusedError):
-        fleet.call(key)
     for _ in range(150):
         fleet.now += 4
         assert fleet.call(key) != "a"
-    assert fleet.sent.count("a") == 151
+    assert fleet.sent.count("a") == 150
+    _, second, third = fleet.ring.get_nodes(key, 3)
+    fleet.refuse("a", second)
+    fleet.now += 4
+    assert fleet.call(key) == third
 
 
-def test_other_errors_are_answers_also_while_the_caller_handles_a_connection_error(fleet: Fleet) -> None:
+def test_other_errors_are_raised_at_once_also_while_the_caller_handles_a_connection_error(fleet: Fleet) -> None:
     fleet.errors["a"] = urllib.error.URLError("404")
     try:
         raise ConnectionResetError
@@ -207,8 +171,10 @@ def test_retry_on_replaces_the_default(fleet: Fleet) -> None:
     fleet.errors = {"a": KeyError(), "b": TimeoutError()}
     with pytest.raises(TimeoutError):
         fleet.call(fleet.key_of("b"))
+    assert list(fleet.router.avoided()) == ["b"], "it does not decide what counts against a node"
     del fleet.errors["b"]
     assert fleet.call(fleet.key_of("a")) != "a"
+    assert list(fleet.router.avoided()) == ["a", "b"]
 
 
 @pytest.mark.skipif(not hasattr(signal, "SIGUSR1"), reason="this system has no such signal")
@@ -282,9 +248,12 @@ def test_the_shipped_hooks_show_a_failure_and_a_broken_hook_harms_no_call(
 @pytest.mark.parametrize(
     "options",
     [
-        *({"tries": wrong} for wrong in (0, 1.5, True)),
+        *({option: wrong} for option in ("tries", "failures", "min_calls") for wrong in (0, 1.5, True)),
         *({"retry_on": wrong} for wrong in ([OSError], OSError(), KeyboardInterrupt, [], 0)),
         *({option: wrong} for option in ("retry_share", "max_avoided", "hedge_s", "max_load") for wrong in (-1, "1")),
+        *({option: wrong} for option in ("timeout_s", "warm_s", "failure_rate") for wrong in (-1, "1")),
+        *({option: wrong} for option in ("repeatable", "judge", "zone", "unsent_on") for wrong in (1, "")),
+        {"timeout_s": 0},
         *({"hooks": wrong} for wrong in (print, [1], None)),
         {"max_avoided": float("nan")},
         {"placement": ["a", "b"]},
@@ -371,6 +340,8 @@ def test_under_trio_calls_work_and_hedges_are_refused() -> None:
     assert trio.run(aio.Router(HashRing(["a"])).call, 1, send) == "a"
     with pytest.raises(Unsupported, match="needs asyncio"):
         trio.run(aio.Router(HashRing(["a"]), hedge_s=1).call, 1, send)
+    with pytest.raises(Unsupported, match="timeout_s needs asyncio"):
+        trio.run(aio.Router(HashRing(["a"]), timeout_s=1).call, 1, send)
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")

@@ -12,7 +12,7 @@ import pytest
 
 from bench import routing
 from bench.common import serving
-from bench.http_servers import HttpServer, get
+from bench.http_servers import HttpServer, ask
 from holdfast import HashRing, Router, aio
 from holdfast.lab.servers import eventually
 from tests.support.blocking import Loop
@@ -31,10 +31,10 @@ def test_no_call_fails_and_few_wait_while_one_of_five_servers_is_killed_or_stopp
         pool, loop = stack.enter_context(ThreadPoolExecutor(routing.THREADS)), Loop()
         stack.callback(loop.close)
 
-        def ask(key: str) -> str:
+        def call(key: str, _: object) -> str:
             def send(node: str) -> str:
                 sent.append(node)
-                return get(node, key, TIMEOUT_S)
+                return ask(node, "GET", key, TIMEOUT_S).node
 
             if router is blocking:
                 return blocking.call(key, send)
@@ -45,16 +45,22 @@ def test_no_call_fails_and_few_wait_while_one_of_five_servers_is_killed_or_stopp
                 eventually(lambda: server.node in router.avoided())
                 since = len(sent)
                 eventually(lambda: len(sent) >= since + 300)
-                # Its share would be 60. Rests of 3 s at most leave time for fewer trials in the minute that we wait.
-                assert Counter(sent[since:])[server.node] <= 25 + routing.THREADS
+                assert Counter(sent[since:])[server.node] <= 25, "its share would be 60"
             ended = len(calls)
             eventually(lambda: server.node in {call.node for call in calls[ended:]} - router.avoided().keys())
 
-        with routing.load(ask) as calls:
+        with routing.load(call) as calls:
             eventually(lambda: {call.node for call in calls} >= ring.nodes.keys())
-            storm(servers[0], "killed")
-            storm(servers[1], "stopped")
+            storm(servers[0], "dead")
+            storm(servers[1], "hung")
     assert all(call.node for call in calls)
+
+
+@pytest.mark.slow
+def test_the_bench_counts_what_a_fault_costs() -> None:
+    cost = routing.cost_of("Router", "overloaded", 1.0)
+    assert (cost.failed, cost.twice_posts) == (0, 0)
+    assert cost.twice > 0
 
 
 def test_the_bench_times_each_kind_of_call(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -31,8 +31,7 @@ from holdfast.core.partitions.membership import Membership
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
-from holdfast.routing.breakers import Breakers
-from holdfast.routing.routes import Routes
+from holdfast.routing.routes import RoutedCall, Routes
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
@@ -237,15 +236,18 @@ BUGS = {
         "ring", "steadiness: undrained", GroupNodes, "_update", "if claim.id in self._draining", "if False"
     ),
     "a ring keeps the dead for ever": Bug("ring", "ring: missed", GroupNodes, "_update", "now < until and ", ""),
-    "every call tests an avoided node": Bug(
-        "router", "routes: trials", Routes, "_choose", "now + TRIAL_S", "now", range(22, 1500, 2)
-    ),
+    "every call tests an avoided node": Bug("router", "routes: trials", Routes, "_choose", "now + MOST_REST_S", "now"),
     "a router never takes a node back": Bug(
-        "router", "promises: a node that is well again", Routes, "_choose", "not tried and", "False and"
+        "router", "promises: a node that is well again", Routes, "_choose", "if is_first and", "if False and"
     ),
-    "a router retries without a budget": Bug("router", "routes: budget", Routes, "next", "self.may_retry()", "True"),
-    "a router avoids most nodes": Bug(
-        "router", "promises: at most half", Breakers, "_avoidable", "size * self._max_avoided", "size"
+    "a router retries without a budget": Bug(
+        "router", "routes: budget", Routes, "next", "self._saved_retries < cost", "False"
+    ),
+    "a router avoids too many nodes": Bug(
+        "router", "promises: not too many", Routes, "_settle", " * self._rules.max_avoided", ""
+    ),
+    "a payment is retried or hedged": Bug(
+        "router", "routes: twice", RoutedCall, "may_repeat", " and self.is_repeatable", ""
     ),
     "a new weight does not count": Bug(
         "balancing", "balanced: unshared", assignment.Assignment, "renewed", "one.weight is not None", "False"

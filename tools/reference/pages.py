@@ -68,7 +68,7 @@ SECTIONS = {
             "placement: NginxRing UhashRing PymemcacheRendezvous KafkaPartitioner RedisSlots",
         ],
         "Functions": ["placement: ALGORITHMS make from_dict hash_key kernel", "placement.nodes_file: load"],
-        "Routing": [": Router* GroupRing*", "aio: Router", "hooks: RouteEvent*"],
+        "Routing": [": Router* RouteOutcome* RouteTry* current_try GroupRing*", "aio: Router", "hooks: RouteEvent*"],
         "Plans": [": Plan* Step* RangeStep* KeyStep*"],
     },
     "store.md": {

@@ -3,59 +3,108 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
+import math
 import sys
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, TypeVar, cast
 
-from .._util import forks
 from ..errors import Misuse, Unsupported
 from ..placement.hashing import Key
-from ..routing.router import RouterBase
+from ..routing.outcomes import UNKNOWN
+from ..routing.router import RouterBase, sending
+from ..routing.routes import Try
 
 T = TypeVar("T")
+
+_closing: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
 
 
 class Router(RouterBase):
     """`holdfast.Router` for async functions, with the same options. Tasks and event loops may share one."""
 
-    async def call(self, key: Key, send: Callable[[str], Awaitable[T]]) -> T:
-        """Return ``await send(node)``, or raise its last error.
+    async def call(
+        self,
+        key: Key,
+        send: Callable[[str], Awaitable[T]],
+        *,
+        repeatable: bool | None = None,
+        timeout_s: float | None = None,
+    ) -> T:
+        """Return what the last ``await send(node)`` returns, or raise its error. Any other result is closed.
 
-        The timeout belongs inside ``send``: a cancellation from outside says nothing about the node. With ``hedge_s``,
-        which needs asyncio, ``send`` runs in other tasks, and the slower one is cancelled.
+        At the end of ``timeout_s``, ``send`` is cancelled and `TimeoutError` is raised. A cancellation from outside
+        says nothing about the node. With ``hedge_s``, ``send`` runs in other tasks, and the slower one is cancelled.
+        Both options need asyncio.
         """
-        forks.check()
-        if self._hedge_s is not None:
-            return cast(T, await self._race(key, lambda node: self._start(send, node), self._wait))
-        outer, tries = sys.exception(), [self._routes.first(key)]
+        current, outer = self._first(key, repeatable, timeout_s), sys.exception()
+        if self._hedge_s is not None and current.call.is_repeatable:
+            return cast(T, await self._race(current, lambda one: self._start(send, one), self._wait, self._discard))
         while True:
             try:
-                result = await _awaitable(send(tries[-1][0]))
+                if current.call.until == math.inf:
+                    result = await self._send(send, current)
+                else:
+                    async with asyncio.timeout_at(_loop("timeout_s").time() + current.call.until - self._now()):
+                        result = await self._send(send, current)
             except BaseException as error:
-                if not self._has_failed(tries[-1], error, outer):
+                if (following := self._after(current, error, outer, False)) is None:
                     raise
-                self._retry(key, tries, error)
             else:
-                self._routes.end(tries[-1])
-                return result
+                following = current
+                try:
+                    if (following := self._after(current, result, outer, True)) is None:
+                        return result
+                finally:
+                    if following is not None:
+                        await self._close_before(result, None if following is current else following)
+            current = following
 
-    def _start(self, send: Callable[[str], Awaitable[T]], node: str) -> Any:
-        async def run() -> T:
-            return await _awaitable(send(node))
-
+    async def _close_before(self, result: object, following: Try | None) -> None:
         try:
-            task = asyncio.get_running_loop().create_task(run())
-        except RuntimeError:
-            raise Unsupported("hedge_s needs asyncio: leave it out under trio") from None
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # or asyncio logs a loser's error
-        return task
+            await _close(result)
+        except BaseException:  # a cancellation, so the next try is never sent
+            if following is not None:
+                self._routes.end(following, UNKNOWN)
+            raise
+
+    async def _send(self, send: Callable[[str], Awaitable[T]], current: Try) -> T:
+        before = sending.set((self, current))
+        try:
+            if not inspect.isawaitable(cast(object, result := send(current.node))):
+                raise Misuse("send is not async: use holdfast.Router")
+            return await result
+        finally:
+            with contextlib.suppress(ValueError):  # the garbage collector closes a coroutine in any context
+                sending.reset(before)
+
+    def _start(self, send: Callable[[str], Awaitable[T]], current: Try) -> Any:
+        return _loop("hedge_s").create_task(self._send(send, current))
 
     async def _wait(self, running: Collection[Any], timeout_s: float | None) -> None:
         await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
+    def _discard(self, future: Any) -> None:
+        future.cancel()
+        future.add_done_callback(_close_result)  # it may have its result already, or ignore the cancellation
 
-def _awaitable(result: Awaitable[T]) -> Awaitable[T]:
-    if not inspect.isawaitable(cast(object, result)):
-        raise Misuse("send is not async: use holdfast.Router")
-    return result
+
+def _close_result(task: asyncio.Task[Any]) -> None:
+    if not task.cancelled() and task.exception() is None:
+        _closing.add(closing := task.get_loop().create_task(_close(task.result())))
+        closing.add_done_callback(_closing.discard)
+
+
+async def _close(result: object) -> None:
+    with contextlib.suppress(Exception):  # it must not fail a call that has another answer
+        name = next((name for name in ("aclose", "close", "cancel") if hasattr(result, name)), None)
+        if name is not None and inspect.isawaitable(closing := getattr(result, name)()):
+            await closing
+
+
+def _loop(option: str) -> asyncio.AbstractEventLoop:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        raise Unsupported(f"{option} needs asyncio: leave it out under trio") from None

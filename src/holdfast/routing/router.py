@@ -1,11 +1,12 @@
 """The blocking `Router`, and what the one for asyncio shares with it."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
+import contextlib
 import contextvars
-import errno
 import math
-import socket
 import sys
 import threading
 import weakref
@@ -17,36 +18,63 @@ from typing import Any, TypeVar, cast
 from .._runtime.threads import drive
 from .._util import clock, forks
 from .._util.chance import chance
-from .._util.interruptions import interruption_in
+from .._util.interruptions import interruption_in, raise_interruption
 from .._util.pickling import StaysInProcess
 from ..errors import Misuse, shown
 from ..hooks.route_event import RouteEvents, RouteHook
 from ..placement.hashing import Key, is_whole
 from ..placement.view import PlacementView
-from .breakers import FAILURES, RETRIES
-from .routes import INTERRUPTED, Routes, Try
+from .outcomes import HEALTHY, UNKNOWN, Errors, RouteOutcome, is_refusal, outcome_of
+from .routes import RouteRules, Routes, Try
 
 T = TypeVar("T")
 
-_NO_ROUTE = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
-
-_CUT_SHORT = (
-    "ChunkedEncodingError",
-    "ClientPayloadError",
-    "ConnectionError",
-    "IncompleteRead",
-    "IncompleteReadError",
-    "RemoteProtocolError",
-    "ServerDisconnectedError",
-)
-"""What clients raise when a server dies during a call. The socket just ends, so no `OSError` is the cause."""
+LATE = RouteOutcome("failing", "if_repeatable")
 
 _all_routes: weakref.WeakSet[Routes] = weakref.WeakSet()
 forks.in_child(lambda: list(map(Routes.forget_tries, _all_routes)))
 
+sending: contextvars.ContextVar[tuple[RouterBase, Try]] = contextvars.ContextVar("holdfast.sending")
+
+
+class RouteTry:
+    """One use of ``send``, as `current_try` returns it."""
+
+    def __init__(self, router: RouterBase, current: Try) -> None:
+        self._router, self._try = router, current
+        self._has_failed = False
+
+    @property
+    def remaining_s(self) -> float:
+        """The seconds until the call's deadline: infinite without one, and never 0, which clients take for none."""
+        return max(0.001, self._try.call.until - self._router._now())
+
+    def report_later(self) -> Callable[[object], None]:
+        """Keep the return of ``send`` from counting as a success, and return a function that reports the outcome.
+
+        Pass that function a result, an error or a `RouteOutcome`, from any thread. Nothing is retried, and reports
+        after a failure are ignored.
+        """
+        self._try.is_deferred = True
+        return self._report
+
+    def _report(self, found: object) -> None:
+        forks.check()
+        if not self._has_failed:
+            outcome = found if isinstance(found, RouteOutcome) else self._router._outcome(found, None)
+            self._has_failed = outcome.node == "failing"
+            self._router._routes.report(self._try, outcome, _why(found))
+
+
+def current_try() -> RouteTry:
+    """Return the try of a router that this code runs in. Raises `Misuse` outside ``send``."""
+    if (found := sending.get(None)) is None:
+        raise Misuse("current_try() works only inside the send of a router: call it before you pass work to a thread")
+    return RouteTry(*found)
+
 
 class RouterBase(StaysInProcess):
-    """The options and decisions of both routers."""
+    """The options of both routers, and how they end a try."""
 
     _now, _random = staticmethod(clock.monotonic), staticmethod(chance.random)
 
@@ -54,29 +82,45 @@ class RouterBase(StaysInProcess):
         self,
         placement: PlacementView,
         *,
-        retry_on: type[Exception] | tuple[type[Exception], ...] | None = None,
-        tries: int = 3,
-        retry_share: float = RETRIES,
-        max_avoided: float = 0.5,
+        repeatable: bool = True,
+        retry_on: Errors | None = None,
+        unsent_on: Errors = (),
+        judge: Callable[[Any], RouteOutcome | None] | None = None,
+        timeout_s: float | None = None,
+        tries: int | None = None,
+        retry_share: float = 0.2,
         hedge_s: float | None = None,
+        failures: int = 3,
+        failure_rate: float = 0.2,
+        min_calls: int = 20,
+        max_avoided: float = 1.0,
+        warm_s: float = 1.0,
         max_load: float | None = None,
+        zone: str | None = None,
         name: str = "",
         hooks: Sequence[RouteHook] = (),
     ) -> None:
         _check(isinstance(cast(object, placement), PlacementView), "placement", "a ring, such as HashRing", placement)
-        kinds: tuple[Any, ...] = (
-            retry_on if isinstance(retry_on, tuple) else (Exception if retry_on is None else retry_on,)
-        )
-        are_errors = all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds)
-        _check(are_errors, "retry_on", "a class of Exception, or a tuple of them", retry_on)
-        _check(is_whole(tries) and tries >= 1, "tries", "a whole number from 1", tries)
-        _check(_is_in(retry_share, 0, tries), "retry_share", "from 0 to tries", retry_share)
-        _check(_is_in(max_avoided, 0, 1), "max_avoided", "from 0 to 1", max_avoided)
+        for option, errors in ("retry_on", () if retry_on is None else retry_on), ("unsent_on", unsent_on):
+            kinds: tuple[Any, ...] = errors if isinstance(errors, tuple) else (errors,)
+            are_errors = all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds)
+            _check(are_errors, option, "a class of Exception, or a tuple of them", errors)
+        for option, count in ("tries", 3 if tries is None else tries), ("failures", failures), ("min_calls", min_calls):
+            _check(is_whole(count) and count >= 1, option, "a whole number from 1", count)
+        for option, share in ("max_avoided", max_avoided), ("failure_rate", failure_rate):
+            _check(_is_in(share, 0, 1), option, "from 0 to 1", share)
+        _check(_is_in(retry_share, 0, tries or 3), "retry_share", "from 0 to tries", retry_share)
         _check(hedge_s is None or _is_in(hedge_s, 0, 86_400), "hedge_s", "from 0 seconds to a day, or None", hedge_s)
+        _check(_is_in(warm_s, 0, 86_400), "warm_s", "from 0 seconds to a day", warm_s)
         _check(max_load is None or _is_in(max_load, 1, math.inf), "max_load", "1 or more, or None", max_load)
-        self._retry_on, self._tries, self._hedge_s = retry_on, tries, hedge_s
-        events = RouteEvents(name, hooks)
-        self._routes = Routes(placement, events, self._now, self._random, max_avoided, retry_share, max_load)
+        _check(judge is None or callable(judge), "judge", "a function, or None", judge)
+        _check(zone is None or (type(zone) is str and zone != ""), "zone", "the name of a zone, or None", zone)
+        _check(type(repeatable) is bool, "repeatable", "True or False", repeatable)
+        _check(timeout_s is None or _is_in(timeout_s, math.ulp(0), math.inf), "timeout_s", "above 0", timeout_s)
+        self._is_repeatable, self._timeout_s, self._hedge_s = repeatable, timeout_s or math.inf, hedge_s
+        self._retry_on, self._unsent_on, self._judge = retry_on, unsent_on, judge
+        rules = RouteRules(tries, retry_share, max_avoided, max_load, failures, failure_rate, min_calls, warm_s, zone)
+        self._routes = Routes(placement, rules, RouteEvents(name, hooks), self._now, self._random)
         _all_routes.add(self._routes)
 
     def avoided(self) -> dict[str, str]:
@@ -84,142 +128,209 @@ class RouterBase(StaysInProcess):
         forks.check()
         return self._routes.avoided()
 
-    def _has_failed(self, ended: Try, error: BaseException, outer: BaseException | None) -> bool:
-        """End a try that raised ``error``, and return whether its node is to blame.
+    def _first(self, key: Key, repeatable: bool | None, timeout_s: float | None) -> Try:
+        forks.check()
+        if repeatable is not None:
+            _check(type(repeatable) is bool, "repeatable", "True or False", repeatable)
+        if timeout_s is not None:
+            _check(_is_in(timeout_s, -math.inf, math.inf), "timeout_s", "a number of seconds", timeout_s)
+            if timeout_s <= 0:
+                raise TimeoutError("the call had no time left, so nothing was sent")
+        is_repeatable = self._is_repeatable if repeatable is None else repeatable
+        return self._routes.first(key, is_repeatable, timeout_s or self._timeout_s)
 
-        ``outer`` is what the caller was handling before the call, and so says nothing about the node.
-        """
-        if not isinstance(error, Exception) or interruption_in(error):
-            self._routes.end(ended, INTERRUPTED)
-            return False
-        chain: list[BaseException] = [error]
-        for one in chain:
-            parts = cast("ExceptionGroup[Exception]", one).exceptions if isinstance(one, ExceptionGroup) else ()
-            causes = one.__cause__ or one.__context__, *parts
-            chain += [cause for cause in causes if cause is not None and cause is not outer and cause not in chain]
-        has_failed = any(map(self._is_failure, chain))
-        self._routes.end(ended, error if has_failed else None)
-        return has_failed
+    def _outcome(self, found: object, outer: BaseException | None, is_result: bool = False) -> RouteOutcome:
+        """Judge a result or an error. ``is_result`` tells an error that ``send`` has returned from a raised one."""
+        error = found if isinstance(found, BaseException) and not is_result else None
+        if error is not None and (not isinstance(error, Exception) or interruption_in(error)):
+            return UNKNOWN
+        outcome = None if self._judge is None else self._judge(found)
+        if outcome is None:
+            return HEALTHY if error is None else outcome_of(error, outer, self._retry_on, self._unsent_on)
+        _check(type(outcome) is RouteOutcome, "the result of judge", "a RouteOutcome or None", outcome)
+        return outcome
 
-    def _is_failure(self, error: BaseException) -> bool:
-        if self._retry_on is not None:
-            return isinstance(error, self._retry_on)
-        if isinstance(error, ConnectionError | TimeoutError | socket.gaierror) or type(error).__name__ in _CUT_SHORT:
-            return True
-        # asyncio keeps only the text of the errors of a host with several addresses.
-        return isinstance(error, OSError) and (error.errno in _NO_ROUTE or str(error).startswith("Multiple exceptions"))
+    def _end(self, ended: Try, found: object, outer: BaseException | None, is_result: bool) -> RouteOutcome:
+        """End a try. ``outer`` is the error that the caller was handling before the call."""
+        if is_result and self._judge is None:
+            self._routes.end(ended, HEALTHY)
+            return HEALTHY
+        outcome = UNKNOWN
+        try:
+            outcome = self._outcome(found, outer, is_result)
+        finally:  # the judge may raise
+            has_failed = outcome.node == "failing"
+            is_refused = has_failed and not is_result and is_refusal(cast(Exception, found), outer)
+            self._routes.end(ended, outcome, _why(found) if has_failed else "", is_refused)
+        return outcome
 
-    def _next(self, key: Key, tries: list[Try], kind: str = "retried") -> Try | None:
-        """Begin another try and add it to ``tries``. A trial was the router's idea, so it costs the call nothing."""
-        had_trial = tries[0][4]
-        if len(tries) - had_trial >= self._tries:
-            return None
-        found = self._routes.next(key, [one[0] for one in tries], kind, is_free=had_trial and len(tries) == 1)
-        if found is not None:
-            tries.append(found)
-        return found
+    def _after(self, ended: Try, found: object, outer: BaseException | None, is_result: bool) -> Try | None:
+        """End a try, and return the next one. None means that the caller gets ``found``."""
+        outcome = self._end(ended, found, outer, is_result)
+        return None if outcome.retry == "no" else self._retry(ended, outcome, found)
 
-    def _retry(self, key: Key, tries: list[Try], error: BaseException) -> Try:
-        if (found := self._next(key, tries)) is None:
-            error.add_note(f"the router tried {', '.join(one[0] for one in tries)}")
-            raise error
-        return found
+    def _retry(self, ended: Try, outcome: RouteOutcome, found: object) -> Try | None:
+        following = self._routes.next(ended, outcome.retry, "retried")
+        if following is None and isinstance(found, Exception) and outcome.retry != "no":
+            found.add_note(f"the router tried {', '.join(ended.call.nodes)}")
+        return following
 
     async def _race(
-        self, key: Key, start: Callable[[str], Any], wait: Callable[[Collection[Any], float | None], Awaitable[object]]
+        self,
+        first: Try,
+        start: Callable[[Try], Any],
+        wait: Callable[[Collection[Any], float | None], Awaitable[object]],
+        discard: Callable[[Any], object],
     ) -> Any:
-        """Make a call with a hedge. ``start`` returns the future of a try, and ``wait`` waits until one is done."""
-        outer, hedge_s = sys.exception(), self._hedge_s
-        tries = [self._routes.first(key)]
-        running: dict[Try, Any] = {tries[0]: None}
-        won: Try | None = None
+        """Make a call with a hedge.
+
+        ``start`` returns the future of a try, ``wait`` waits until one is done, and ``discard`` gets all the others.
+        """
+        outer, call, routes = sys.exception(), first.call, self._routes
+        hedge_at = first.began + (self._hedge_s or 0.0)
+        running: dict[Try, Any] = {first: None}
+        late: list[str] = []
+        why = "TimeoutError: a hedge answered first"
         try:
             while True:
-                running = {one: future or start(one[0]) for one, future in running.items()}
-                await wait(running.values(), hedge_s)
+                for one, future in running.items():
+                    running[one] = future or start(one)
+                wake_at = min(hedge_at, call.until)
+                await wait(running.values(), None if wake_at == math.inf else max(0.0, wake_at - self._now()))
                 done = next((one for one, future in running.items() if future.done()), None)
+                if done is None and wake_at == call.until:
+                    late, why = call.nodes, "TimeoutError: the call's time ran out"
+                    raise TimeoutError(f"no answer within timeout_s from {', '.join(call.nodes)}")
                 if done is None:
-                    hedge_s, found = None, self._next(key, tries, "hedged")
+                    hedge_at, following = math.inf, routes.next(next(iter(running)), LATE.retry, "hedged")
                 else:
-                    try:
-                        result = running.pop(done).result()
-                    except BaseException as error:
-                        if not self._has_failed(done, error, outer):
-                            raise
-                        found = self._next(key, tries) if running else self._retry(key, tries, error)
-                    else:
-                        self._routes.end(won := done)
-                        return result
-                if found is not None:
-                    running[found] = None
+                    with contextlib.ExitStack() as unless_returned:
+                        unless_returned.callback(discard, future := running.pop(done))
+                        is_result = not future.cancelled() and future.exception() is None
+                        found = _found_in(future)
+                        outcome = self._end(done, found, outer, is_result)
+                        following = self._retry(done, outcome, None if running else found)
+                        is_answer = outcome.node != "failing" and outcome.retry == "no"
+                        if is_answer or not (following or running):
+                            late = call.nodes[: call.nodes.index(done.node)] if outcome.node == "healthy" else []
+                            unless_returned.pop_all()
+                            return future.result()
+                if following is not None:
+                    running[following] = None
         finally:
             for one, future in running.items():
                 if future is not None:
-                    future.cancel()
-                is_late = won is not None and tries.index(one) < tries.index(won)
-                self._routes.end(one, TimeoutError("a hedge answered first") if is_late else INTERRUPTED, FAILURES)
+                    discard(future)
+                routes.end(one, LATE if one.node in late else UNKNOWN, why)
 
 
 class Router(RouterBase):
     """Sends each call to its key's node in ``placement``, and to the key's next node if that fails.
 
-    A node that has failed is avoided, until a single trial call succeeds. Threads may share a router.
+    Threads may share a router. Whether a call is sent again:
 
-    - ``retry_on``: the errors that mean a failed node, also as another error's cause. By default: refused or broken
-      connections, timeouts, and unknown or unreachable hosts.
-    - ``tries``: the most nodes that one call is sent to, besides a trial.
+    - ``repeatable``: whether a call is safe to repeat. If not, it is never hedged, and retried only if it was unsent.
+    - ``retry_on``: the errors after which a repeatable call is retried, also as another error's cause. By default:
+      failed connections and timeouts. Those count against the node in any case, and so do the ones named here.
+    - ``unsent_on``: the errors which prove that ``send`` had no effect, also as another error's stated cause.
+    - ``judge``: gets each result or error, and returns a `RouteOutcome`, or None to leave it to the rules above.
+    - ``timeout_s``: the time for all tries of a call. ``send`` learns what is left from `current_try`.
+    - ``tries``: the most nodes that a call is sent to, besides a trial; with 1, no call is repeatable. By default
+      three, besides those that refuse the connection.
     - ``retry_share``: the retries and hedges that each call earns. A router starts with 100, and saves up to 1,000.
-    - ``max_avoided``: the largest share of the nodes that is avoided. One node is always left.
-    - ``hedge_s``: after so many seconds the next node gets the call as well, and the first answer counts.
+    - ``hedge_s``: after so many seconds the next node gets the call as well. The first answer counts.
+
+    Which nodes get calls:
+
+    - ``failures``: so many in a row make the router avoid a node; more, if its peers often fail too.
+    - ``failure_rate``: so does a share of failures that is this much above its peers', after ``min_calls`` calls.
+    - ``max_avoided``: the largest share of the nodes that is avoided. If all nodes fail, none is.
+    - ``warm_s``: over so many seconds a node that returns or joins gets its keys.
     - ``max_load``: with 1.25, a node is skipped while it has 25 % more than its share of the calls under way.
-    - ``hooks``: functions that get each `RouteEvent`, which carries ``name``.
+    - ``zone``: the client's own zone, whose nodes it prefers.
+
+    ``hooks`` are functions that get each `RouteEvent`, which carries ``name``.
     """
 
-    def call(self, key: Key, send: Callable[[str], T]) -> T:
-        """Return ``send(node)``, or raise its last error.
+    def call(
+        self, key: Key, send: Callable[[str], T], *, repeatable: bool | None = None, timeout_s: float | None = None
+    ) -> T:
+        """Return what the last ``send(node)`` returns, or raise its error. Any other result is closed, if it can be.
 
-        ``send`` needs a timeout of its own, and must be safe to repeat. With ``hedge_s`` it runs in other threads.
+        ``send`` needs a timeout of its own. With ``hedge_s`` it runs in other threads. The options replace the
+        router's for this call.
         """
-        forks.check()
-        if self._hedge_s is not None:
-            return cast(T, drive(self._race(key, lambda node: _in_thread(send, node), _wait)))
-        outer, tries = sys.exception(), [self._routes.first(key)]
+        current, outer = self._first(key, repeatable, timeout_s), sys.exception()
+        if self._hedge_s is not None and current.call.is_repeatable:
+            return cast(T, drive(self._race(current, lambda one: self._start(send, one), _wait, _discard)))
         while True:
             try:
-                result = _blocking(send, tries[-1][0])
+                result = self._send(send, current)
             except BaseException as error:
-                if not self._has_failed(tries[-1], error, outer):
+                if (following := self._after(current, error, outer, False)) is None:
                     raise
-                self._retry(key, tries, error)
             else:
-                self._routes.end(tries[-1])
-                return result
+                following = current
+                try:
+                    if (following := self._after(current, result, outer, True)) is None:
+                        return result
+                finally:
+                    if following is not None:
+                        close(result)
+            current = following
 
-
-def _blocking(send: Callable[[str], T], node: str) -> T:
-    result = send(node)
-    if type(result) is CoroutineType:
-        cast(Any, result).close()
-        raise Misuse("send is async: use holdfast.aio.Router")
-    return result
-
-
-def _in_thread(send: Callable[[str], T], node: str) -> futures.Future[T]:
-    future = futures.Future[T]()
-    future.set_running_or_notify_cancel()
-
-    def run() -> None:
+    def _send(self, send: Callable[[str], T], current: Try) -> T:
+        before = sending.set((self, current))
         try:
-            future.set_result(_blocking(send, node))
-        except BaseException as error:
-            future.set_exception(error)
+            result = send(current.node)
+        finally:
+            sending.reset(before)
+        if type(result) is CoroutineType:
+            cast(Any, result).close()
+            raise Misuse("send is async: use holdfast.aio.Router")
+        return result
 
-    threading.Thread(target=contextvars.copy_context().run, args=(run,), name="holdfast-send", daemon=True).start()
-    return future
+    def _start(self, send: Callable[[str], T], current: Try) -> futures.Future[T]:
+        future = futures.Future[T]()
+        future.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                future.set_result(self._send(send, current))
+            except BaseException as error:
+                future.set_exception(error)
+
+        threading.Thread(target=contextvars.copy_context().run, args=(run,), name="holdfast-send", daemon=True).start()
+        return future
+
+
+def close(result: object) -> None:
+    """Free a result that the caller will not get, such as a streamed reply that keeps a connection of a pool."""
+    try:
+        if method := getattr(result, "close", None) or getattr(result, "cancel", None):
+            method()
+    except Exception as error:  # it must not fail a call that has another answer
+        raise_interruption(error)
+
+
+def _discard(future: futures.Future[Any]) -> None:
+    future.add_done_callback(lambda _: None if future.exception() else close(future.result()))
+
+
+def _found_in(future: Any) -> object:
+    try:
+        return future.result()
+    except BaseException as error:
+        return error
 
 
 async def _wait(running: Collection[Any], timeout_s: float | None) -> None:
     futures.wait(running, timeout_s, futures.FIRST_COMPLETED)
+
+
+def _why(found: object) -> str:
+    # A result is not shown, since it may be large or secret.
+    return f"{type(found).__name__}: {found if isinstance(found, BaseException) else 'judged to be a failure'}"
 
 
 def _is_in(value: object, least: float, most: float) -> bool:

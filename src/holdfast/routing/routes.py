@@ -1,63 +1,127 @@
-"""Decides which node gets each try of a router's calls, and learns from the outcomes. No I/O."""
+"""All decisions of a router: which node gets each try, whether a call goes on, and which nodes are avoided. No I/O.
+
+A node that the evidence condemns is *down*. It rests, and then one call tests it. Each failed trial doubles the rest.
+After a good one the node *warms*: it gets its keys back one by one, as a node that joins gets them.
+"""
 
 # pyright: reportPrivateUsage=false
 
 from __future__ import annotations
 
+import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from ..hooks.route_event import RouteEvents
+from ..placement._kernel import Table
 from ..placement.hashing import Key
 from ..placement.view import PlacementView
-from .breakers import LEAST_REST_S, Breaker, Breakers
+from .outcomes import HEALTHY, RouteOutcome
+
+TRIES = 3
+"""How many nodes a call reaches by default."""
 
 FIRST_RETRIES, MOST_RETRIES = 100.0, 1000.0
 """The budget of a new router, and the most that it saves. All calls that wait for a stopped node need a retry."""
 
-TRIAL_S = 30.0
-"""After how long a trial that has not ended lets another begin."""
+LEAST_REST_S, MOST_REST_S = 0.1, 30.0
+"""The bounds of a rest. The longest is also the time after which a trial that has not ended lets another begin."""
 
-MOST_STRETCH = 10.0
-"""A slow failure stretches the rest by up to this factor, since the trial may keep a caller waiting as long."""
+MOST_STRETCH = 10
+"""A rest begins as long as the failure took, since a trial may keep its caller as long, and grows by up to this."""
 
-INTERRUPTED = Exception()
+COSTLY = 5
+"""How many times longer a node rests before a call tests it that would fail with it."""
+
+STEADY_S = 10.0
+"""A node that goes down again within this time is flapping, so its rests go on doubling."""
+
+CHANCE = 0.00001
+"""A run of failures is no evidence if it is likelier than this at the peers' rate of failures."""
+
+DOUBT = 5
+"""The successes that the peers are credited with, so that their first few calls do not set the standard."""
+
+LEAST_TRY_S = 0.002
+"""No retry begins with less time left. A timer may fire a millisecond before the deadline that it stands for."""
 
 
-class Route(Breaker):
-    """A node's breaker and its tries under way. ``era`` rises when it opens or closes, which outdates those tries."""
+class RouteRules(NamedTuple):
+    """The options of `Router` that bear on its decisions."""
 
-    __slots__ = ("era", "load")
+    tries: int | None
+    retry_share: float
+    max_avoided: float
+    max_load: float | None
+    failures: int
+    failure_rate: float
+    min_calls: int
+    warm_s: float
+    zone: str | None
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.era = self.load = 0
+
+class Route:
+    """What a router knows about one node."""
+
+    load = 0
+    era = 0  # rises when a rest begins or the node returns, which outdates the tries under way
+    run = 0  # the failures in a row
+    calls, rate = 0, 0.0  # the recent calls, and the share of them that failed
+    usual_rate = 0.0  # the rate at the last success
+    why = ""  # the last failure, unless a success came after it
+    is_down = False
+    rests = 0  # in a row
+    trial_at = costly_trial_at = returned_at = -math.inf
+    warm_at: float = -math.inf
+    is_on_trial = False
+    retry, took_s = "no", 0.0  # of the failure before the rest, to foresee what a trial costs
+    before: Table | None = None  # the placement before the node joined, while it warms
 
 
-Try = tuple[str, Route, int, float, bool]
-"""One use of ``send``: the node, its route, that route's era, the time, and whether it is a trial."""
+class RoutedCall:
+    """One call, and the nodes that it has tried."""
+
+    __slots__ = ("free", "has_blamed", "is_repeatable", "key", "nodes", "until")
+
+    def __init__(self, key: Key, is_repeatable: bool, until: float) -> None:
+        self.key, self.is_repeatable, self.until = key, is_repeatable, until
+        self.nodes: list[str] = []
+        self.free = 0  # the tries that do not count against `tries`
+        self.has_blamed = False
+
+    def may_repeat(self, retry: str) -> bool:
+        return retry == "unsent" or (retry == "if_repeatable" and self.is_repeatable)
 
 
-class Routes(Breakers[Route]):
+class Try:
+    """One use of ``send``."""
+
+    __slots__ = ("began", "call", "era", "is_deferred", "is_trial", "node", "route")
+
+    def __init__(self, call: RoutedCall, node: str, route: Route, began: float, is_trial: bool) -> None:
+        self.call, self.node, self.route, self.began, self.is_trial = call, node, route, began, is_trial
+        self.era, self.is_deferred = route.era, False
+
+
+class Routes:
     """The state of a router. Any thread may use it. Each try that it returns must be passed to `end`."""
-
-    _saved_retries, _most_retries = FIRST_RETRIES, MOST_RETRIES
 
     def __init__(
         self,
         placement: PlacementView,
+        rules: RouteRules,
         events: RouteEvents,
         now: Callable[[], float],
         random: Callable[[], float],
-        max_avoided: float,
-        retry_share: float,
-        max_load: float | None,
     ) -> None:
-        super().__init__(Route, now, random, max_avoided)
-        self._placement, self._events, self._retry_share, self._max_load = placement, events, retry_share, max_load
-        self._avoided = frozenset[str]()
+        self._placement, self._rules, self._events, self._now, self._random = placement, rules, events, now, random
+        self._table, self._saved_retries = placement._table, FIRST_RETRIES
+        self._all = {node: Route() for node in self._table.state.nodes}
+        self._avoided, self._outage_at = frozenset[str](), -math.inf
+        self._is_plain = rules.max_load is None and rules.zone is None
         self.forget_tries()
-        self._follow()
+        self._settle()
 
     def forget_tries(self) -> None:
         """Forget what other threads are doing, as a forked child must."""
@@ -65,121 +129,252 @@ class Routes(Breakers[Route]):
         for route in self._all.values():
             route.load = 0
             if route.is_on_trial:
-                route.try_again_at, route.is_on_trial = 0.0, False
+                _allow_trial(route)
 
-    def first(self, key: Key) -> Try:
-        """Begin a call. Only its first try can be a trial, so that it waits for one at most."""
-        node = self._placement.get_node(key)
+    def avoided(self) -> dict[str, str]:
         with self._mutex:
-            self.count_request()
+            self._follow()
+            reasons = {node: self._all[node].why for node in sorted(self._avoided)}
+        self._events.deliver()
+        return reasons
+
+    # -- The tries of a call
+
+    def first(self, key: Key, is_repeatable: bool, timeout_s: float) -> Try:
+        """Begin a call. Only its first try can be a trial, so that it waits for one at most."""
+        node, now = self._placement.get_node(key), self._now()
+        call = RoutedCall(key, is_repeatable and self._rules.tries != 1, now + timeout_s)
+        with self._mutex:
+            if self._saved_retries < MOST_RETRIES:
+                self._saved_retries += self._rules.retry_share
             route = self._all.get(node)
-            is_plain = self._placement._table is self._table and self._max_load is None
-            if is_plain and route is not None and not route.openings:
-                route.load += 1
-                self._load += 1
-                return node, route, route.era, self.now(), False
-            found = self._choose(key, [])
+            is_plain = self._is_plain and self._placement._table is self._table
+            if is_plain and route is not None and not route.is_down and now >= route.warm_at:
+                return self._begin(call, node, now)
+            self._follow()
+            found = self._choose(call)
         self._events.deliver()
         if found is None:
             raise self._placement._refuse_empty()
         return found
 
-    def next(self, key: Key, tried: list[str], kind: str, *, is_free: bool) -> Try | None:
-        """Begin a retry or a hedge. Return None if no node or no budget is left."""
-        found = None
+    def next(self, last: Try, retry: str, kind: str) -> Try | None:
+        """Begin a retry or a hedge, if the call may go on and has a node, a try, time and budget left."""
+        call, found = last.call, None
+        if not call.may_repeat(retry) or call.until - self._now() < LEAST_TRY_S:
+            return None
         with self._mutex:
-            self._update()
-            if self._all.keys() - tried:
-                if is_free or self.may_retry():
-                    found = self._choose(key, tried)
-                else:
-                    self._events.add("throttled", tried[-1], "the retry budget is spent")
-            if found is not None:
-                self._events.add(kind, found[0], f"after {tried[-1]}")
+            self._follow()
+            if len(call.nodes) - call.free < (self._rules.tries or TRIES) and self._all.keys() - call.nodes:
+                cost = 0 if last.is_trial and len(call.nodes) == 1 else 1  # a trial was the router's idea
+                if self._saved_retries < cost:
+                    self._events.add("throttled", last.node, "the retry budget is spent")
+                elif (found := self._choose(call)) is not None:
+                    self._saved_retries -= cost
+                    self._events.add(kind, found.node, f"after {last.node}")
         self._events.deliver()
         return found
 
-    def end(self, ended: Try, error: Exception | None = None, tolerated: int = 1) -> None:
-        """End a try that the node has answered, or failed with ``error``, or that was `INTERRUPTED`."""
-        node, route, era, began, is_trial = ended
+    def _begin(self, call: RoutedCall, node: str, now: float, is_trial: bool = False) -> Try:
+        route = self._all[node]
+        route.load += 1
+        self._load += 1
+        call.nodes.append(node)
+        return Try(call, node, route, now, is_trial)
+
+    # -- The choice of a node
+
+    def _choose(self, call: RoutedCall) -> Try | None:
+        """Begin a trial, or else a try on the first of the key's nodes against which the least is to be said."""
+        if not self._all:
+            return None
+        now, is_first = self._now(), not call.nodes
+        stays = self._zone_is_sound and len(call.nodes) < 2  # the third try shall not share the fate of the zone
+        own = self._own_node(self._table, call.key)
+        best: tuple[tuple[bool, ...], str] | None = None
+        full = None
+        for node in self._candidates(call, own):
+            route = self._all[node]
+            is_astray = bool(self._local) and node != own and (node in self._local) != stays
+            if is_first and node in self._avoided and not is_astray and _may_test(call, route, now):
+                route.trial_at = route.costly_trial_at = now + MOST_REST_S
+                route.is_on_trial, call.free = True, 1
+                return self._begin(call, node, now, is_trial=True)
+            is_suspect = not is_first and bool(route.why)
+            against = node in self._avoided, is_suspect, self._is_cold(route, call, now), is_astray, self._is_full(node)
+            if best is None or against < best[0]:
+                best = against, node
+            if not any(against[:-1]):
+                if not against[-1]:
+                    break
+                full = full or node
+        if best is None:
+            return None
+        if full not in (None, best[1]):
+            self._events.add("spilled", full, f"to {best[1]}")
+        return self._begin(call, best[1], now)
+
+    def _candidates(self, call: RoutedCall, own: str) -> Iterator[str]:
+        """Yield the nodes that a call has not tried, in its key's order."""
+        table, route, tried = self._table, self._all[own], frozenset(call.nodes)
+        if own not in tried:
+            yield own
+        if route.before is not None and self._now() < route.warm_at:
+            # Until a key moves to a new node it stays where it was, which need not be its second node.
+            former = self._own_node(route.before, call.key)
+            if former in self._all and former not in tried:
+                yield former
+        yield from self._placement._preference(table, self._placement._order_of(table, call.key), tried)
+
+    def _own_node(self, table: Table, key: Key) -> str:
+        order = self._placement._order_of(table, key)
+        first = next(order)
+        if not self._local or first in self._local:
+            return first
+        return next((node for node in order if node in self._local), first)
+
+    def _is_cold(self, route: Route, call: RoutedCall, now: float) -> bool:
+        # Each key has its own moment, so it moves once, and does not go back and forth.
+        lead = self._table.hash(call.key) % 1009 / 1009 if now < route.warm_at else 0.0
+        return now < route.warm_at - self._rules.warm_s * lead
+
+    def _is_full(self, node: str) -> bool:
+        if self._rules.max_load is None:
+            return False
+        share = self._table.state.nodes[node].weight / self._weight
+        return self._all[node].load >= self._rules.max_load * (self._load + 1) * share
+
+    # -- The evidence
+
+    def end(self, ended: Try, outcome: RouteOutcome, why: str = "", is_refused: bool = False) -> None:
+        """End a try. If its outcome is to be reported later, a good one does not count yet."""
+        route = ended.route
         with self._mutex:
             route.load -= 1
             self._load -= 1
-            if error is None and not route.failures:
-                return
-            has_failed = error is not None and error is not INTERRUPTED
-            if has_failed:
-                self._events.add("failed", node, _why(error))
-            if era == route.era and self._all.get(node) is route:
-                if error is None:
-                    route.era += bool(route.openings)
-                    route.try_again_at = 0.0
-                    self._close(node, route)
-                elif has_failed:
-                    stretch = min(MOST_STRETCH, max(1.0, (self.now() - began) / LEAST_REST_S))
-                    route.era += self._count_failure(node, 1 if route.openings else tolerated, error, stretch)
-                elif is_trial:
-                    route.try_again_at, route.is_on_trial = self.now(), False
-                self._settle()
+            if is_refused and self._rules.tries is None and not ended.is_trial:
+                ended.call.free += 1  # it has cost no node anything, and the budget still bounds the call
+            if outcome is not HEALTHY or not ended.is_deferred:
+                self._learn(ended, outcome, why, is_refused)
         self._events.deliver()
 
-    def avoided(self) -> dict[str, str]:
+    def report(self, ended: Try, outcome: RouteOutcome, why: str) -> None:
+        """Learn from an outcome that became known after the try."""
         with self._mutex:
-            self._update()
-            reasons = {node: _why(self._all[node].error) for node in sorted(self._avoided)}
+            self._learn(ended, outcome, why, is_refused=False)
         self._events.deliver()
-        return reasons
 
-    def _choose(self, key: Key, tried: list[str]) -> Try | None:
-        self._update()
-        if not self._all:
-            return None
-        placement, table, now = self._placement, self._table, self.now()
-        full = resting = chosen = None
-        is_trial = False
-        for node in placement._preference(table, placement._order_of(table, key), frozenset(tried)):
-            route = self._all[node]
-            if node in self._avoided:
-                if not tried and now >= route.try_again_at:
-                    route.try_again_at, route.is_on_trial = now + TRIAL_S, True
-                    chosen, is_trial = node, True
-                    break
-                resting = resting or node
-            elif self._max_load and route.load >= (
-                self._max_load * (self._load + 1) * table.state.nodes[node].weight / self._weight
-            ):
-                full = full or node
-            else:
-                chosen = node
-                break
-        if chosen and full:
-            self._events.add("spilled", full, f"to {chosen}")
-        if (chosen := chosen or full or resting) is None:
-            return None
-        route = self._all[chosen]
-        route.load += 1
-        self._load += 1
-        return chosen, route, route.era, now, is_trial
+    def _learn(self, ended: Try, outcome: RouteOutcome, why: str, is_refused: bool) -> None:
+        route, call = ended.route, ended.call
+        if outcome.node == "failing":
+            self._events.add("failed", ended.node, why)
+            # A request that breaks every node fails each of its tries. Only the first counts, unless none got through.
+            counts = is_refused or ended.is_trial or not call.has_blamed
+            call.has_blamed |= not is_refused
+            if ended.era == route.era:
+                route.why = why
+                if counts:
+                    self._failed(ended, outcome)
+        elif ended.era != route.era:
+            return
+        elif outcome.node == "healthy":
+            route.run, route.why = 0, ""
+            self._count(route, 0)
+            route.usual_rate = route.rate
+            if route.is_down:
+                self._take_back(route)
+        elif ended.is_trial:
+            _allow_trial(route)
 
-    def _update(self) -> None:
-        if self._placement._table is not self._table:
-            self._follow()
+    def _count(self, route: Route, failed: int) -> None:
+        if route.calls < 2 * self._rules.min_calls:
+            route.calls += 1
+        route.rate += (failed - route.rate) / route.calls
+
+    def _failed(self, ended: Try, outcome: RouteOutcome) -> None:
+        route, now = ended.route, self._now()
+        route.run += 1
+        self._count(route, 1)
+        if not (ended.is_trial or now >= route.trial_at if route.is_down else self._is_condemned(route)):
+            return
+        if not route.is_down and now - route.returned_at > STEADY_S:
+            route.rests = 0
+        # A stream that breaks after an hour would not keep the caller of a trial for an hour.
+        route.retry, route.took_s = outcome.retry, 0.0 if ended.is_deferred else now - ended.began
+        rest_s = max(LEAST_REST_S, route.took_s) * min(MOST_STRETCH, 2 ** min(route.rests, MOST_STRETCH))
+        jitter = 0.5 + self._random() / 2  # so that many clients do not test at once
+        route.trial_at = now + jitter * min(MOST_REST_S, rest_s)
+        route.costly_trial_at = now + jitter * min(MOST_REST_S, rest_s * COSTLY)
+        route.is_down, route.is_on_trial = True, False
+        route.rests += 1
+        route.era += 1
+        self._settle()
+
+    def _is_condemned(self, route: Route) -> bool:
+        """Return whether a node fails clearly more than its peers. If all fail alike, moving calls helps nobody."""
+        rules, peers = self._rules, [one for one in self._all.values() if one is not route]
+        # A peer's present run is left out, so that the dead do not excuse each other.
+        usual = sum(one.usual_rate * one.calls for one in peers) / (sum(one.calls for one in peers) + DOUBT)
+        if route.run >= rules.failures and usual**route.run <= CHANCE:
+            return True
+        noise = 3 * math.sqrt(usual * (1 - usual) / route.calls)
+        return route.calls >= rules.min_calls and route.rate > usual + noise + rules.failure_rate
+
+    def _take_back(self, route: Route) -> None:
+        route.returned_at = now = self._now()
+        if all(one.is_down for one in self._all.values()):
+            # The fault may have been the client's own network. The first node to answer must not get all calls, so
+            # the others are tested at once, and do not warm.
+            self._outage_at = now
+            for one in self._all.values():
+                _allow_trial(one)
+        route.warm_at = now + self._rules.warm_s if now - self._outage_at > STEADY_S else now
+        route.is_down, route.is_on_trial, route.before = False, False, None
+        route.calls, route.rate, route.usual_rate = 0, 0.0, 0.0
+        route.era += 1
+        self._settle()
+
+    # -- The fleet
 
     def _follow(self) -> None:
-        self._table = self._placement._table
-        self.update(self._table.state.nodes)
+        """Take over a change of the placement."""
+        before, table = self._table, self._placement._table
+        if table is before:
+            return
+        routes = {node: self._all.get(node) or Route() for node in table.state.nodes}
+        now, do_some_stay = self._now(), bool(routes.keys() & self._all.keys())
+        for node, route in routes.items():
+            if node not in self._all and do_some_stay:
+                route.before, route.warm_at = before, now + self._rules.warm_s
+            elif now >= route.warm_at:
+                route.before = None  # a table can take megabytes
+        self._table, self._all = table, routes
         self._settle()
 
     def _settle(self) -> None:
-        before = self._avoided
-        self._avoided = self._avoidable((route.try_again_at, node) for node, route in self._down.items())
-        self._weight = sum(one.weight for node, one in self._table.state.nodes.items() if node not in self._avoided)
-        for node in sorted(before - self._avoided):
-            why = "too many nodes fail" if node in self._down else "it answers" if node in self._all else "it is gone"
+        """Work out which nodes are avoided, and what follows from that."""
+        before, nodes, zone = self._avoided, self._table.state.nodes, self._rules.zone
+        down = sorted(((route.trial_at, node) for node, route in self._all.items() if route.is_down), reverse=True)
+        most = math.floor(len(nodes) * self._rules.max_avoided) if len(down) < len(nodes) else 0
+        self._avoided = avoided = frozenset(node for _, node in down[:most])
+        self._local = {node for node, one in nodes.items() if zone is not None and one.zone == zone}
+        local = sum(nodes[node].weight for node in self._local - avoided)
+        # A zone that has lost half would double the load of the rest.
+        self._zone_is_sound = 2 * local > sum(nodes[node].weight for node in self._local)
+        self._weight = local if self._zone_is_sound else sum(nodes[node].weight for node in nodes.keys() - avoided)
+        for node in sorted(before - avoided):
+            route = self._all.get(node)
+            why = "it is gone" if route is None else "too many nodes fail" if route.is_down else "it answers"
             self._events.add("restored", node, why)
-        for node in sorted(self._avoided - before):
-            self._events.add("avoided", node, _why(self._all[node].error))
+        for node in sorted(avoided - before):
+            self._events.add("avoided", node, self._all[node].why)
 
 
-def _why(error: Exception | None) -> str:
-    return f"{type(error).__name__}: {error}"
+def _may_test(call: RoutedCall, route: Route, now: float) -> bool:
+    """Return whether a trial is due. It is later for a call that would not survive the same failure again."""
+    survives = call.may_repeat(route.retry) and call.until - now > 2 * route.took_s
+    return now >= (route.trial_at if survives else route.costly_trial_at)
+
+
+def _allow_trial(route: Route) -> None:
+    route.trial_at, route.costly_trial_at, route.is_on_trial = -math.inf, -math.inf, False

@@ -7,8 +7,8 @@ import math
 import pytest
 
 from holdfast.errors import Misuse, Unavailable
-from holdfast.routing.breakers import FAILURES, MOST_REST_S, RETRIES
 from holdfast.store.data.requests import RequestOrigin, Round, WriteRecords
+from holdfast.store.transport.breakers import FAILURES, MOST_REST_S, RETRIES
 from holdfast.store.transport.node_health import (
     LEAST_TRY_S,
     MAX_RETRY_BUDGET,

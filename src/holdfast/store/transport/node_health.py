@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
-from ...routing.breakers import FAILURES, Breaker, Breakers
 from ..data.record import GRACE_MS
+from .breakers import FAILURES, Breaker, Breakers
 
 MOST_TRY_S = 0.1
 """The default of the store's ``try_s``: the longest timeout of a first request. Retries and large ones may get more."""

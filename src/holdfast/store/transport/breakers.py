@@ -1,4 +1,4 @@
-"""Circuit breakers and a retry budget, for `Router` and the store's client. No I/O.
+"""Circuit breakers and a retry budget, for the store's client. No I/O.
 
 A node that fails rests: it gets no requests. Then one request tests it, and each failed trial doubles the rest. Only a
 share of the nodes is avoided, and never all. If most seem to be down, the fault is more likely the client's own.
@@ -39,7 +39,6 @@ class Breakers(Generic[B]):
 
     _saved_retries: float
     _most_retries: float
-    _retry_share = RETRIES
 
     def __init__(
         self, new: Callable[[], B], now: Callable[[], float], random: Callable[[], float], max_avoided: float
@@ -56,7 +55,7 @@ class Breakers(Generic[B]):
     def count_request(self) -> None:
         """Credit the retry budget for a new request."""
         if self._saved_retries < self._most_retries:
-            self._saved_retries += self._retry_share
+            self._saved_retries += RETRIES
 
     def may_retry(self) -> bool:
         """Take one retry from the budget. Return False if there is none."""
@@ -65,7 +64,7 @@ class Breakers(Generic[B]):
         self._saved_retries -= 1
         return True
 
-    def _count_failure(self, name: str, tolerated: int, error: Exception | None, stretch: float = 1.0) -> bool:
+    def _count_failure(self, name: str, tolerated: int, error: Exception | None) -> bool:
         """Return whether the node begins a rest, as it does after ``tolerated`` failures in a row."""
         breaker = self._all.get(name)
         if breaker is None:
@@ -77,7 +76,7 @@ class Breakers(Generic[B]):
             return False
         rest_s = min(MOST_REST_S, LEAST_REST_S * 2.0 ** min(breaker.openings, 10)) * (0.5 + self._random() / 2)
         breaker.openings += 1
-        breaker.try_again_at, breaker.is_on_trial = now + rest_s * stretch, False
+        breaker.try_again_at, breaker.is_on_trial = now + rest_s, False
         self._down[name] = breaker
         return True
 

@@ -1,0 +1,122 @@
+"""What the end of a try means: for its node, and for its call. No I/O, and no client library is imported."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Literal, cast
+
+from ..errors import Misuse, shown
+
+Errors = type[Exception] | tuple[type[Exception], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RouteOutcome:
+    """What a router's ``judge`` makes of a result or an error.
+
+    ``node`` is what it says about the node: ``"healthy"``, ``"failing"`` or ``"unknown"``.
+
+    ``retry`` is whether the call may go to another node: ``"no"``, ``"if_repeatable"``, or ``"unsent"``, which
+    promises that the try had no effect, so that any call may.
+    """
+
+    node: Literal["healthy", "failing", "unknown"]
+    retry: Literal["no", "if_repeatable", "unsent"] = "no"
+
+    def __post_init__(self) -> None:
+        if self.node not in ("healthy", "failing", "unknown"):
+            raise Misuse(f'node must be "healthy", "failing" or "unknown", not {shown(self.node)}')
+        if self.retry not in ("no", "if_repeatable", "unsent"):
+            raise Misuse(f'retry must be "no", "if_repeatable" or "unsent", not {shown(self.retry)}')
+
+
+HEALTHY, FAILING, UNKNOWN = RouteOutcome("healthy"), RouteOutcome("failing"), RouteOutcome("unknown")
+
+_FAILURES = frozenset(
+    """
+    builtins.TimeoutError socket.gaierror ssl.SSLError http.BadStatusLine requests.Timeout
+    urllib3.TimeoutError urllib3.ProtocolError urllib3.SSLError aiohttp.ClientConnectionError
+    httpx.TimeoutException httpx.NetworkError httpcore.TimeoutException httpcore.NetworkError
+    redis.TimeoutError valkey.TimeoutError pymemcache.MemcacheUnexpectedCloseError
+    ConnectionError ChunkedEncodingError ClientPayloadError IncompleteRead IncompleteReadError RemoteProtocolError
+    ServerDisconnectedError
+    """.split()  # noqa: SIM905
+)
+"""The classes that mean a failing node, each with its package. A name without one counts in any package."""
+
+_FULL_POOLS = frozenset(("httpx.PoolTimeout", "httpcore.PoolTimeout", "redis.MaxConnectionsError"))
+"""Subclasses of those above that are the client's own trouble."""
+
+_NO_ROUTE = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
+
+
+def outcome_of(
+    error: Exception, outer: BaseException | None, retry_on: Errors | None, unsent_on: Errors
+) -> RouteOutcome:
+    """Judge an error. ``outer`` is what the caller was handling before the call, and so is no cause."""
+    chain = chain_of(error, outer)
+    is_named = retry_on is not None and any(isinstance(one, retry_on) for one in chain)
+    is_known = any(map(_is_failure, chain))
+    is_own = any(_names(one) & _FULL_POOLS for one in chain)
+    node = (FAILING if is_named or (is_known and not is_own) else UNKNOWN).node
+    if _is_stated(error, unsent_on, []):
+        return RouteOutcome(node, "unsent")
+    return RouteOutcome(node, "if_repeatable" if (is_known if retry_on is None else is_named) else "no")
+
+
+def is_refusal(error: Exception, outer: BaseException | None) -> bool:
+    """Return whether a connection could not be made. That is no proof that ``send`` had sent nothing before."""
+    return any(isinstance(one, ConnectionRefusedError) or _has_no_route(one) for one in chain_of(error, outer))
+
+
+def chain_of(error: BaseException, outer: BaseException | None) -> list[BaseException]:
+    """Return an error and all its causes, stated or not, as far as ``from None`` allows."""
+    chain = [error]
+    for one in chain:
+        context = None if one.__suppress_context__ else one.__context__
+        for cause in (*_stated_causes(one), context):
+            if cause is not None and cause is not outer and cause not in chain:
+                chain.append(cause)
+    return chain
+
+
+def _stated_causes(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        yield from cast("BaseExceptionGroup[BaseException]", error).exceptions
+    if error.__cause__ is not None:
+        yield error.__cause__
+    # httpcore raises its errors again "from None", only to shorten the traceback. They keep their cause as an argument.
+    elif not error.__suppress_context__ or _is_failure(error):
+        yield from (one for one in error.args if isinstance(one, BaseException))
+
+
+def _is_stated(error: BaseException, kinds: Errors, above: list[BaseException]) -> bool:
+    """Return whether an error is of these kinds, or all its stated causes are.
+
+    A mere context does not count: ``send`` may have handled a refusal, and then sent its request after all.
+    """
+    causes = [cause for cause in _stated_causes(error) if cause not in above]
+    return isinstance(error, kinds) or (bool(causes) and all(_is_stated(one, kinds, [*above, error]) for one in causes))
+
+
+def _is_failure(error: BaseException) -> bool:
+    names = _names(error)
+    if "grpc.RpcError" in names and hasattr(error, "code"):
+        return cast(Any, error).code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
+    if "psycopg.OperationalError" in names:
+        # No state means a broken connection. The others: a connection exception, a shutdown, too many connections.
+        return (cast(Any, error).sqlstate or "08").startswith(("08", "57P0", "53300"))
+    return bool(names & _FAILURES) or _has_no_route(error)
+
+
+def _has_no_route(error: BaseException) -> bool:
+    # asyncio keeps only the text of the errors of a host with several addresses.
+    return isinstance(error, OSError) and (error.errno in _NO_ROUTE or str(error).startswith("Multiple exceptions"))
+
+
+def _names(error: BaseException) -> set[str]:
+    """Return the names of an error's class and its bases, each with and without its package."""
+    bases = type(error).__mro__
+    return {name for base in bases for name in (base.__name__, f"{base.__module__.split('.')[0]}.{base.__name__}")}
