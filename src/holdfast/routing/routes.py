@@ -72,8 +72,7 @@ class Route:
     why = ""  # the last failure, unless a success came after it
     is_down = False
     rests = 0  # in a row
-    trial_at = costly_trial_at = returned_at = -math.inf
-    warm_at: float = -math.inf
+    trial_at = costly_trial_at = returned_at = warm_at = -math.inf
     is_on_trial = False
     retry, took_s = "no", 0.0  # of the failure before the rest, to foresee what a trial costs
     before: Table | None = None  # the placement before the node joined, while it warms
@@ -241,7 +240,7 @@ class Routes:
     def _is_full(self, node: str) -> bool:
         if self._rules.max_load is None:
             return False
-        share = self._table.state.nodes[node].weight / self._weight
+        share: float = self._table.state.nodes[node].weight / self._weight
         return self._all[node].load >= self._rules.max_load * (self._load + 1) * share
 
     # -- The evidence
