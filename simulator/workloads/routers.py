@@ -77,7 +77,7 @@ class SimulatedRouter(aio.Router):
         self._runtime.spawn(run(), "send")
         return future
 
-    def _discard(self, future: Any) -> None:
+    def _discard(self, future: Any, won: list[object]) -> None:
         pass  # a simulated try runs to its end
 
     async def _wait(self, running: Collection[Any], timeout_s: float | None) -> None:

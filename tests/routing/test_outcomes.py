@@ -162,18 +162,35 @@ def test_a_wrong_outcome_is_named(wrong: Any) -> None:
         RouteOutcome(*wrong)
 
 
-def test_an_unknown_error_neither_condemns_nor_restores_a_node(fleet: Fleet) -> None:
+def test_any_other_error_is_the_answer_of_a_healthy_node(fleet: Fleet) -> None:
     fleet.put_down("a")
     fleet.now += 1
-    fleet.errors["a"] = OSError("a bug in send")
-    assert [fleet.answer(fleet.key_of("a")) for _ in range(2)] == [None, None]
-    assert list(fleet.router.avoided()) == ["a"]
+    fleet.errors["a"] = OSError("no such page")
+    assert (fleet.answer(fleet.key_of("a")), fleet.router.avoided()) == (None, {})
+
+
+@pytest.mark.parametrize(
+    ("error", "sends"),
+    [(OSError(REFUSED), 10), (caused(ConnectionError(), context=REFUSED), 10), (caused(OSError(), context=REFUSED), 3)],
+    ids=repr,
+)
+def test_a_call_that_meets_a_refusal_everywhere_reaches_ten_nodes_at_most(
+    fleet: Fleet, error: Exception, sends: int
+) -> None:
+    fleet.open(list(map(str, range(40))), failures=1)
+    fleet.errors = dict.fromkeys(fleet.ring.nodes, error)
+    fleet.answer(1)
+    assert (len(fleet.sent), list(fleet.router.avoided())) == (sends, fleet.sent[:1])
 
 
 # -- streams
 
 
-def test_streams_that_open_and_then_break_condemn_a_node_and_one_that_works_restores_it(fleet: Fleet) -> None:
+@pytest.mark.parametrize("judge", [None, lambda found: RouteOutcome("healthy") if found == "a" else None])
+def test_streams_that_open_and_then_break_condemn_a_node_and_one_that_works_restores_it(
+    fleet: Fleet, judge: Any
+) -> None:
+    fleet.open(judge=judge)
     key, reports = fleet.key_of("a"), list[Any]()
 
     def open_stream() -> Any:
@@ -285,7 +302,8 @@ def test_a_task_that_has_its_reply_when_it_loses_a_hedge_has_it_closed() -> None
     asyncio.run(main())
 
 
-def test_a_hedge_that_fails_for_good_leaves_the_first_try_its_chance() -> None:
+@pytest.mark.parametrize("error", [TimeoutError, ValueError])
+def test_a_hedge_that_fails_for_good_leaves_the_first_try_its_chance(error: type[Exception]) -> None:
     ring = HashRing(["a", "b"])
     first = ring.get_node(1)
 
@@ -294,14 +312,54 @@ def test_a_hedge_that_fails_for_good_leaves_the_first_try_its_chance() -> None:
 
         async def send(node: str) -> str:
             if node != first:
-                raise TimeoutError
+                raise error
             await failed.wait()
             return node
 
-        router = aio.Router(ring, hedge_s=0, retry_on=KeyError, hooks=[lambda it: it.kind == "failed" and failed.set()])
+        router = aio.Router(ring, hedge_s=0, retry_on=KeyError, judge=lambda _: failed.set())
         return await router.call(1, send)
 
     assert asyncio.run(main()) == first
+
+
+def test_a_result_that_both_tries_of_a_hedge_return_stays_open() -> None:
+    async def main() -> None:
+        both, reply = asyncio.Barrier(2), Reply()
+
+        async def send(node: str) -> Reply:
+            await both.wait()
+            return reply
+
+        await aio.Router(HashRing(["a", "b"]), hedge_s=0).call(1, send)
+        await asyncio.sleep(0.01)
+        assert not reply.closes
+
+    asyncio.run(main())
+
+
+def test_a_hedged_call_inside_a_handler_knows_the_context_of_an_error() -> None:
+    ring = HashRing(["a", "b"])
+    first, second = ring.get_nodes(1, 2)
+
+    def send(node: str) -> str:
+        if node == first:
+            try:
+                raise ConnectionResetError
+            except OSError:
+                raise ValueError  # noqa: B904
+        return node
+
+    try:
+        raise KeyError
+    except KeyError:
+        assert holdfast.Router(ring, hedge_s=60).call(1, send) == second
+
+
+def test_a_judge_is_asked_about_the_deadline_of_a_hedged_call() -> None:
+    router = aio.Router(HashRing(FIVE), timeout_s=0.01, hedge_s=0, failures=1, judge=lambda _: RouteOutcome("unknown"))
+    with pytest.raises(TimeoutError):
+        asyncio.run(router.call(1, lambda _: asyncio.Event().wait()))
+    assert not router.avoided()
 
 
 def test_a_cancellation_while_a_reply_is_closed_ends_the_call() -> None:

@@ -32,9 +32,38 @@ def test_a_run_of_failures_condemns_a_node_and_a_success_ends_the_run(fleet: Fle
 
 def test_a_request_that_breaks_every_node_counts_against_one(fleet: Fleet) -> None:
     fleet.hang(*FIVE)
-    for expected in [], [], ["a"]:
+    for expected in [], [], *[["a"]] * 20:
         assert fleet.answer(fleet.key_of("a")) is None
         assert list(fleet.router.avoided()) == expected
+
+
+def test_one_key_finds_the_last_healthy_node_and_stays_there(fleet: Fleet) -> None:
+    *others, last = fleet.ring.get_nodes(1, 5)
+    for options in {}, {"repeatable": False}:
+        fleet.open(**options)
+        fleet.hang(*others)
+        assert [fleet.answer(1) for _ in range(20)][-5:] == fleet.sent[-5:] == [last] * 5
+
+
+@pytest.mark.parametrize("options", [{}, {"zone": "x", "repeatable": False}], ids=str)
+def test_after_an_outage_of_all_nodes_one_key_finds_any_that_returns(fleet: Fleet, options: dict[str, object]) -> None:
+    for back in ZONED:
+        fleet.open(ZONED, **options)
+        fleet.hang(*ZONED)
+        for key in range(300):
+            fleet.answer(key)
+        del fleet.errors[back]
+        fleet.now += 5
+        assert [fleet.answer(1) for _ in range(30)][-1] == back
+
+
+def test_a_cold_node_is_better_than_one_that_is_down_but_may_not_be_avoided(fleet: Fleet) -> None:
+    fleet.open(max_avoided=0, repeatable=False)
+    fleet.refuse(*"abcd")
+    for key in KEYS:
+        fleet.answer(key)
+    fleet.ring.add_node("f")
+    assert all(fleet.answer(key) for key in KEYS if fleet.ring.get_node(key) == "f")
 
 
 def test_a_poisonous_request_among_good_ones_condemns_no_node(fleet: Fleet) -> None:

@@ -238,7 +238,7 @@ BUGS = {
     "a ring keeps the dead for ever": Bug("ring", "ring: missed", GroupNodes, "_update", "now < until and ", ""),
     "every call tests an avoided node": Bug("router", "routes: trials", Routes, "_choose", "now + MOST_REST_S", "now"),
     "a router never takes a node back": Bug(
-        "router", "promises: a node that is well again", Routes, "_choose", "if is_first and", "if False and"
+        "router", "promises: a node that is well again", Routes, "_choose", "if is_first and is_", "if False and is_"
     ),
     "a router retries without a budget": Bug(
         "router", "routes: budget", Routes, "next", "self._saved_retries < cost", "False"

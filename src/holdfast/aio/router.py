@@ -8,12 +8,13 @@ import inspect
 import math
 import sys
 from collections.abc import Awaitable, Callable, Collection
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from ..errors import Misuse, Unsupported
 from ..placement.hashing import Key
 from ..routing.outcomes import UNKNOWN
-from ..routing.router import RouterBase, sending
+from ..routing.router import RouterBase, result_to_close, sending
 from ..routing.routes import Try
 
 T = TypeVar("T")
@@ -52,7 +53,7 @@ class Router(RouterBase):
                 if (following := self._after(current, error, outer, False)) is None:
                     raise
             else:
-                following = current
+                following = current  # so that the result is closed if the judge raises
                 try:
                     if (following := self._after(current, result, outer, True)) is None:
                         return result
@@ -85,14 +86,14 @@ class Router(RouterBase):
     async def _wait(self, running: Collection[Any], timeout_s: float | None) -> None:
         await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
-    def _discard(self, future: Any) -> None:
+    def _discard(self, future: Any, won: list[object]) -> None:
         future.cancel()
-        future.add_done_callback(_close_result)  # it may have its result already, or ignore the cancellation
+        future.add_done_callback(partial(_close_result, won))  # it may have its result, or ignore the cancellation
 
 
-def _close_result(task: asyncio.Task[Any]) -> None:
-    if not task.cancelled() and task.exception() is None:
-        _closing.add(closing := task.get_loop().create_task(_close(task.result())))
+def _close_result(won: list[object], task: asyncio.Task[Any]) -> None:
+    if (result := result_to_close(task, won)) is not None:
+        _closing.add(closing := task.get_loop().create_task(_close(result)))
         closing.add_done_callback(_closing.discard)
 
 

@@ -32,7 +32,7 @@ class RouteOutcome:
             raise Misuse(f'retry must be "no", "if_repeatable" or "unsent", not {shown(self.retry)}')
 
 
-HEALTHY, FAILING, UNKNOWN = RouteOutcome("healthy"), RouteOutcome("failing"), RouteOutcome("unknown")
+HEALTHY, UNKNOWN = RouteOutcome("healthy"), RouteOutcome("unknown")
 
 _FAILURES = frozenset(
     """
@@ -60,7 +60,9 @@ def outcome_of(
     is_named = retry_on is not None and any(isinstance(one, retry_on) for one in chain)
     is_known = any(map(_is_failure, chain))
     is_own = any(_names(one) & _FULL_POOLS for one in chain)
-    node = (FAILING if is_named or (is_known and not is_own) else UNKNOWN).node
+    node: Literal["healthy", "failing", "unknown"] = "healthy"  # any other error is the node's answer
+    if is_named or is_known:
+        node = "unknown" if is_own and not is_named else "failing"
     if _is_stated(error, unsent_on, []):
         return RouteOutcome(node, "unsent")
     return RouteOutcome(node, "if_repeatable" if (is_known if retry_on is None else is_named) else "no")
@@ -68,7 +70,9 @@ def outcome_of(
 
 def is_refusal(error: Exception, outer: BaseException | None) -> bool:
     """Return whether a connection could not be made. That is no proof that ``send`` had sent nothing before."""
-    return any(isinstance(one, ConnectionRefusedError) or _has_no_route(one) for one in chain_of(error, outer))
+    chain = chain_of(error, outer) if _is_failure(error) else ()  # or else `send` may have handled the refusal
+    is_refused = any(isinstance(one, ConnectionRefusedError) or _has_no_route(one) for one in chain)
+    return is_refused or _is_stated(error, ConnectionRefusedError, [])
 
 
 def chain_of(error: BaseException, outer: BaseException | None) -> list[BaseException]:

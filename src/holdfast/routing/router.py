@@ -166,12 +166,11 @@ class RouterBase(StaysInProcess):
 
     def _after(self, ended: Try, found: object, outer: BaseException | None, is_result: bool) -> Try | None:
         """End a try, and return the next one. None means that the caller gets ``found``."""
-        outcome = self._end(ended, found, outer, is_result)
-        return None if outcome.retry == "no" else self._retry(ended, outcome, found)
+        retry = self._end(ended, found, outer, is_result).retry
+        return None if retry == "no" else self._retry(ended, retry, found)
 
-    def _retry(self, ended: Try, outcome: RouteOutcome, found: object) -> Try | None:
-        following = self._routes.next(ended, outcome.retry, "retried")
-        if following is None and isinstance(found, Exception) and outcome.retry != "no":
+    def _retry(self, ended: Try, retry: str, found: object) -> Try | None:
+        if (following := self._routes.next(ended, retry, "retried")) is None and isinstance(found, Exception):
             found.add_note(f"the router tried {', '.join(ended.call.nodes)}")
         return following
 
@@ -180,17 +179,17 @@ class RouterBase(StaysInProcess):
         first: Try,
         start: Callable[[Try], Any],
         wait: Callable[[Collection[Any], float | None], Awaitable[object]],
-        discard: Callable[[Any], object],
+        discard: Callable[[Any, list[object]], object],
     ) -> Any:
         """Make a call with a hedge.
 
-        ``start`` returns the future of a try, ``wait`` waits until one is done, and ``discard`` gets all the others.
+        ``start`` returns the future of a try, ``wait`` waits until one is done, and ``discard`` gets each one
+        that has not won, with the list of what the caller gets.
         """
         outer, call, routes = sys.exception(), first.call, self._routes
         hedge_at = first.began + (self._hedge_s or 0.0)
         running: dict[Try, Any] = {first: None}
-        late: list[str] = []
-        why = "TimeoutError: a hedge answered first"
+        late, won = list[str](), list[object]()
         try:
             while True:
                 for one, future in running.items():
@@ -199,20 +198,27 @@ class RouterBase(StaysInProcess):
                 await wait(running.values(), None if wake_at == math.inf else max(0.0, wake_at - self._now()))
                 done = next((one for one, future in running.items() if future.done()), None)
                 if done is None and wake_at == call.until:
-                    late, why = call.nodes, "TimeoutError: the call's time ran out"
-                    raise TimeoutError(f"no answer within timeout_s from {', '.join(call.nodes)}")
+                    error = TimeoutError(f"no answer within timeout_s from {', '.join(call.nodes)}")
+                    for one in list(running):
+                        discard(running.pop(one), won)
+                        self._end(one, error, outer, False)
+                    raise error
                 if done is None:
                     hedge_at, following = math.inf, routes.next(next(iter(running)), LATE.retry, "hedged")
                 else:
                     with contextlib.ExitStack() as unless_returned:
-                        unless_returned.callback(discard, future := running.pop(done))
-                        is_result = not future.cancelled() and future.exception() is None
-                        found = _found_in(future)
+                        unless_returned.callback(discard, future := running.pop(done), won)
+                        # To raise the error here would replace its context, which may be all that is known of it.
+                        found = BaseException() if future.cancelled() else future.exception()
+                        found = future.result() if (is_result := found is None) else found
                         outcome = self._end(done, found, outer, is_result)
-                        following = self._retry(done, outcome, None if running else found)
-                        is_answer = outcome.node != "failing" and outcome.retry == "no"
+                        is_final = outcome.retry == "no"
+                        following = None if is_final else self._retry(done, outcome.retry, None if running else found)
+                        # A hedge's error does not end a call that would have succeeded without the hedge.
+                        is_answer = is_final and outcome.node != "failing" and (is_result or done is first)
                         if is_answer or not (following or running):
                             late = call.nodes[: call.nodes.index(done.node)] if outcome.node == "healthy" else []
+                            won.append(found)
                             unless_returned.pop_all()
                             return future.result()
                 if following is not None:
@@ -220,8 +226,8 @@ class RouterBase(StaysInProcess):
         finally:
             for one, future in running.items():
                 if future is not None:
-                    discard(future)
-                routes.end(one, LATE if one.node in late else UNKNOWN, why)
+                    discard(future, won)
+                routes.end(one, LATE if one.node in late else UNKNOWN, "TimeoutError: a hedge answered first")
 
 
 class Router(RouterBase):
@@ -236,7 +242,7 @@ class Router(RouterBase):
     - ``judge``: gets each result or error, and returns a `RouteOutcome`, or None to leave it to the rules above.
     - ``timeout_s``: the time for all tries of a call. ``send`` learns what is left from `current_try`.
     - ``tries``: the most nodes that a call is sent to, besides a trial; with 1, no call is repeatable. By default
-      three, besides those that refuse the connection.
+      three, besides up to seven that refuse the connection.
     - ``retry_share``: the retries and hedges that each call earns. A router starts with 100, and saves up to 1,000.
     - ``hedge_s``: after so many seconds the next node gets the call as well. The first answer counts.
 
@@ -270,7 +276,7 @@ class Router(RouterBase):
                 if (following := self._after(current, error, outer, False)) is None:
                     raise
             else:
-                following = current
+                following = current  # so that the result is closed if the judge raises
                 try:
                     if (following := self._after(current, result, outer, True)) is None:
                         return result
@@ -313,15 +319,14 @@ def close(result: object) -> None:
         raise_interruption(error)
 
 
-def _discard(future: futures.Future[Any]) -> None:
-    future.add_done_callback(lambda _: None if future.exception() else close(future.result()))
+def _discard(future: futures.Future[Any], won: list[object]) -> None:
+    future.add_done_callback(lambda _: close(result_to_close(future, won)))
 
 
-def _found_in(future: Any) -> object:
-    try:
-        return future.result()
-    except BaseException as error:
-        return error
+def result_to_close(future: Any, won: list[object]) -> object:
+    """Return the result of a try that has lost, unless it has none or the caller has the same object."""
+    has_result = not future.cancelled() and future.exception() is None
+    return future.result() if has_result and not any(future.result() is one for one in won) else None
 
 
 async def _wait(running: Collection[Any], timeout_s: float | None) -> None:

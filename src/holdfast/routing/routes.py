@@ -17,10 +17,10 @@ from ..hooks.route_event import RouteEvents
 from ..placement._kernel import Table
 from ..placement.hashing import Key
 from ..placement.view import PlacementView
-from .outcomes import HEALTHY, RouteOutcome
+from .outcomes import RouteOutcome
 
-TRIES = 3
-"""How many nodes a call reaches by default."""
+TRIES, REFUSALS = 3, 7
+"""How many nodes a call reaches by default, and how many more may refuse it. A redirect may be what was refused."""
 
 FIRST_RETRIES, MOST_RETRIES = 100.0, 1000.0
 """The budget of a new router, and the most that it saves. All calls that wait for a stopped node need a retry."""
@@ -78,16 +78,25 @@ class Route:
     before: Table | None = None  # the placement before the node joined, while it warms
 
 
+class FailedTry(NamedTuple):
+    route: Route
+    era: int
+    is_trial: bool
+    retry: str
+    took_s: float
+
+
 class RoutedCall:
     """One call, and the nodes that it has tried."""
 
-    __slots__ = ("free", "has_blamed", "is_repeatable", "key", "nodes", "until")
+    __slots__ = ("doubts", "free", "is_answered", "is_repeatable", "key", "nodes", "own", "until")
 
-    def __init__(self, key: Key, is_repeatable: bool, until: float) -> None:
-        self.key, self.is_repeatable, self.until = key, is_repeatable, until
+    def __init__(self, key: Key, own: str, is_repeatable: bool, until: float) -> None:
+        self.key, self.own, self.is_repeatable, self.until = key, own, is_repeatable, until
         self.nodes: list[str] = []
         self.free = 0  # the tries that do not count against `tries`
-        self.has_blamed = False
+        self.is_answered = False
+        self.doubts: tuple[FailedTry, ...] = ()  # the failures that count only if another node answers
 
     def may_repeat(self, retry: str) -> bool:
         return retry == "unsent" or (retry == "if_repeatable" and self.is_repeatable)
@@ -142,7 +151,7 @@ class Routes:
     def first(self, key: Key, is_repeatable: bool, timeout_s: float) -> Try:
         """Begin a call. Only its first try can be a trial, so that it waits for one at most."""
         node, now = self._placement.get_node(key), self._now()
-        call = RoutedCall(key, is_repeatable and self._rules.tries != 1, now + timeout_s)
+        call = RoutedCall(key, node, is_repeatable and self._rules.tries != 1, now + timeout_s)
         with self._mutex:
             if self._saved_retries < MOST_RETRIES:
                 self._saved_retries += self._rules.retry_share
@@ -189,22 +198,25 @@ class Routes:
             return None
         now, is_first = self._now(), not call.nodes
         stays = self._zone_is_sound and len(call.nodes) < 2  # the third try shall not share the fate of the zone
-        own = self._own_node(self._table, call.key)
+        call.own = own = self._own_node(self._table, call.key)
         best: tuple[tuple[bool, ...], str] | None = None
         full = None
         for node in self._candidates(call, own):
             route = self._all[node]
-            is_astray = bool(self._local) and node != own and (node in self._local) != stays
-            if is_first and node in self._avoided and not is_astray and _may_test(call, route, now):
+            # In an outage of all nodes none is avoided, but any of them may be the first to return.
+            is_resting = node in self._avoided or self._is_outage
+            is_astray = bool(self._local) and node != own and (node in self._local) != stays and not self._is_outage
+            if is_first and is_resting and not is_astray and _may_test(call, route, now):
                 route.trial_at = route.costly_trial_at = now + MOST_REST_S
                 route.is_on_trial, call.free = True, 1
                 return self._begin(call, node, now, is_trial=True)
-            is_suspect = not is_first and bool(route.why)
-            against = node in self._avoided, is_suspect, self._is_cold(route, call, now), is_astray, self._is_full(node)
-            if best is None or against < best[0]:
-                best = against, node
-            if not any(against[:-1]):
-                if not against[-1]:
+            is_suspect = route.is_down and node != own if is_first else bool(route.why)
+            faults = is_resting, is_suspect, self._is_cold(route, call, now), is_astray  # the gravest first
+            is_full = self._is_full(node)
+            if best is None or (*faults, is_full) < best[0]:
+                best = (*faults, is_full), node
+            if not any(faults):
+                if not is_full:
                     break
                 full = full or node
         if best is None:
@@ -251,38 +263,45 @@ class Routes:
         with self._mutex:
             route.load -= 1
             self._load -= 1
-            if is_refused and self._rules.tries is None and not ended.is_trial:
-                ended.call.free += 1  # it has cost no node anything, and the budget still bounds the call
-            if outcome is not HEALTHY or not ended.is_deferred:
-                self._learn(ended, outcome, why, is_refused)
+            if is_refused and self._rules.tries is None and not ended.is_trial and ended.call.free < REFUSALS:
+                ended.call.free += 1
+            if outcome.node != "healthy" or not ended.is_deferred:
+                self._learn(ended, outcome, why)
         self._events.deliver()
 
     def report(self, ended: Try, outcome: RouteOutcome, why: str) -> None:
         """Learn from an outcome that became known after the try."""
         with self._mutex:
-            self._learn(ended, outcome, why, is_refused=False)
+            self._learn(ended, outcome, why)
         self._events.deliver()
 
-    def _learn(self, ended: Try, outcome: RouteOutcome, why: str, is_refused: bool) -> None:
+    def _learn(self, ended: Try, outcome: RouteOutcome, why: str) -> None:
         route, call = ended.route, ended.call
         if outcome.node == "failing":
             self._events.add("failed", ended.node, why)
-            # A request that breaks every node fails each of its tries. Only the first counts, unless none got through.
-            counts = is_refused or ended.is_trial or not call.has_blamed
-            call.has_blamed |= not is_refused
+            # A stream that breaks after an hour would not keep the caller of a trial for an hour.
+            took_s = 0.0 if ended.is_deferred else self._now() - ended.began
+            failure = FailedTry(route, ended.era, ended.is_trial, outcome.retry, took_s)
             if ended.era == route.era:
                 route.why = why
-                if counts:
-                    self._failed(ended, outcome)
-        elif ended.era != route.era:
-            return
+            # A request that breaks every node must not condemn them one by one. Away from its key's own node, a
+            # failure therefore counts only if another node answers the call, or if the call has no other try.
+            is_alone = len(call.nodes) == 1 and (ended.is_deferred or not call.may_repeat(outcome.retry))
+            if ended.node == call.own or ended.is_trial or call.is_answered or is_alone:
+                self._failed(failure)
+            else:
+                call.doubts += (failure,)
         elif outcome.node == "healthy":
-            route.run, route.why = 0, ""
-            self._count(route, 0)
-            route.usual_rate = route.rate
-            if route.is_down:
-                self._take_back(route)
-        elif ended.is_trial:
+            doubts, call.doubts, call.is_answered = call.doubts, (), True
+            if ended.era == route.era:
+                route.run, route.why = 0, ""
+                self._count(route, 0)
+                route.usual_rate = route.rate
+                if route.is_down:
+                    self._take_back(route)
+            for failure in doubts:
+                self._failed(failure)
+        elif ended.is_trial and ended.era == route.era:
             _allow_trial(route)
 
     def _count(self, route: Route, failed: int) -> None:
@@ -290,16 +309,18 @@ class Routes:
             route.calls += 1
         route.rate += (failed - route.rate) / route.calls
 
-    def _failed(self, ended: Try, outcome: RouteOutcome) -> None:
-        route, now = ended.route, self._now()
+    def _failed(self, failure: FailedTry) -> None:
+        route, now = failure.route, self._now()
+        if failure.era != route.era:
+            return
         route.run += 1
         self._count(route, 1)
-        if not (ended.is_trial or now >= route.trial_at if route.is_down else self._is_condemned(route)):
+        begins_rest = (failure.is_trial or now >= route.trial_at) if route.is_down else self._is_condemned(route)
+        if not begins_rest:
             return
         if not route.is_down and now - route.returned_at > STEADY_S:
             route.rests = 0
-        # A stream that breaks after an hour would not keep the caller of a trial for an hour.
-        route.retry, route.took_s = outcome.retry, 0.0 if ended.is_deferred else now - ended.began
+        route.retry, route.took_s = failure.retry, failure.took_s
         rest_s = max(LEAST_REST_S, route.took_s) * min(MOST_STRETCH, 2 ** min(route.rests, MOST_STRETCH))
         jitter = 0.5 + self._random() / 2  # so that many clients do not test at once
         route.trial_at = now + jitter * min(MOST_REST_S, rest_s)
@@ -321,7 +342,7 @@ class Routes:
 
     def _take_back(self, route: Route) -> None:
         route.returned_at = now = self._now()
-        if all(one.is_down for one in self._all.values()):
+        if self._is_outage:
             # The fault may have been the client's own network. The first node to answer must not get all calls, so
             # the others are tested at once, and do not warm.
             self._outage_at = now
@@ -354,7 +375,8 @@ class Routes:
         """Work out which nodes are avoided, and what follows from that."""
         before, nodes, zone = self._avoided, self._table.state.nodes, self._rules.zone
         down = sorted(((route.trial_at, node) for node, route in self._all.items() if route.is_down), reverse=True)
-        most = math.floor(len(nodes) * self._rules.max_avoided) if len(down) < len(nodes) else 0
+        self._is_outage = len(down) == len(nodes)
+        most = 0 if self._is_outage else math.floor(len(nodes) * self._rules.max_avoided)
         self._avoided = avoided = frozenset(node for _, node in down[:most])
         self._local = {node for node, one in nodes.items() if zone is not None and one.zone == zone}
         local = sum(nodes[node].weight for node in self._local - avoided)
