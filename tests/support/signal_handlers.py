@@ -21,6 +21,7 @@ IN_ONE_GO = (
     "if address in self.queues:",
     "del self.queues[address]",
     "self.queues[address] = after",
+    "if self.phase in steps:",
     "self.phase, effects = steps[self.phase]",
     "self.why = self.why if self.phase in _ENDS else why",
     "(self.phase, effects), self.leave_at = steps[self.phase], leave_at",
@@ -49,7 +50,10 @@ class HandlerAtLine:
         file = frame.f_code.co_filename
         if not file.startswith(OURS) or self.where:
             return None
-        if event == "line" and linecache.getline(file, frame.f_lineno).strip() not in IN_ONE_GO:
+        line = linecache.getline(file, frame.f_lineno).strip()
+        # A trace function sees a `with` line again before the exit, while the mutex of a claim's step is still held.
+        ends_step = line.startswith("with self._mutex:") and frame.f_code.co_qualname.startswith("ClaimState.")
+        if event == "line" and line not in IN_ONE_GO and not ends_step:
             self._left -= 1
             if self._left < 0:
                 self.where = f"{file}:{frame.f_lineno}"
