@@ -40,10 +40,11 @@ QUICK = {
 }
 
 DEEP = {
-    "a deletion that one node has": Scene("t--", (slow("get"), quick("set"), keeper(_PURGE)), pauses=1),
-    "a slow read, and a write": Scene("ttt", (slow("get"), quick("set"), keeper(_PURGE))),
-    "a write with a timeout": Scene("ttt", (slow("set"), keeper(_PURGE)), timeouts=1, pauses=1),
-    "a conditional write": Scene("ttt", (slow("add"), keeper(_PURGE)), pauses=1),
+    "a deletion that one node has": Scene("t--", (slow("get", cut_off="c"), quick("set"), keeper(_PURGE)), pauses=1),
+    "a slow read, and a write": Scene("ttt", (slow("get", cut_off="c"), quick("set"), keeper(_PURGE))),
+    "a write with a timeout": Scene("ttt", (slow("set", cut_off="c"), keeper(_PURGE)), timeouts=1, pauses=1),
+    "a conditional write": Scene("ttt", (slow("add", cut_off="c"), keeper(_PURGE))),
+    "a conditional write to other nodes": Scene("ttt", (slow("add", cut_off="a"), keeper(_PURGE))),
     "a slow conditional write, and a write": Scene("---", (slow("add", cut_off="c"), quick("set"), keeper(_PURGE))),
     "a slow write, read and deleted": Scene(
         "---", (slow("set", cut_off="c"), quick("get", "delete"), keeper(_PURGE)), pauses=1
@@ -51,7 +52,7 @@ DEEP = {
     "a comparison beside a purge": Scene("vtt", (other(compare), keeper(compare, _PURGE)), pauses=1),
     "two purges": Scene("ttt", (other(_PURGE), keeper(_PURGE)), pauses=2),
     "a node is left out": Scene("vtt", (slow("get"), keeper(purge("a"), fill("a"))), pauses=1),
-    "a node is left out while it is compared": Scene("vtt", (other(compare), keeper(purge("a")))),
+    "a node is left out while it is compared": Scene("vtt", (other(compare), keeper(purge("a"))), pauses=1),
     "a write beside a loss": Scene("vvv", (slow("set"), keeper(_LOSS)), pauses=1),
     "a conditional write beside a loss": Scene(
         "---", (slow("add", cut_off="c"), quick("add"), keeper(_LOSS)), pauses=1
@@ -62,7 +63,9 @@ DEEP = {
         pauses=1,
     ),
     "a write beside a move": Scene("vvv", (slow("set"), keeper(_MOVE)), pauses=1),
-    "a slow read, a purge and a move": Scene("vtt", (slow("get"), keeper(compare, _PURGE, _MOVE)), pauses=1),
+    "a slow read, a purge and a move": Scene(
+        "vtt", (slow("get", cut_off="c"), keeper(compare, _PURGE, _MOVE)), pauses=1
+    ),
     "a fill beside a move": Scene("vvv", (other(load_map, lose("b"), fill("b")), keeper(_MOVE), _INFORMED), pauses=1),
 }
 

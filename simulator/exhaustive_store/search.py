@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any, NamedTuple
@@ -25,6 +26,8 @@ NAMES = (*"abcd", CELL)
 VALUE = Record(WriteStamp(7, NOW_MS * 1000, 2**20), b"first")
 TOMBSTONE = Record(WriteStamp(7, NOW_MS * 1000 + 1, 2**20), None, NOW_MS)
 """What the nodes have when a scene begins. Their token is higher than that of any write after a purge."""
+
+_NONE = frozenset[tuple[str, int]]()
 
 PAUSES = ((copying, "SETTLE_S", 0), (purging, "SETTLE_S", 0), (copying, "CLAIMED_MS", -1))
 """Pauses are only a courtesy, so none is made."""
@@ -89,6 +92,8 @@ class _Search:
         register = Register(
             frozenset(), frozenset({(VALUE.value if scene.begins.count("v") > 1 else None, frozenset())})
         )
+        if scene.begins.count("t") == 1:  # no quorum has this deletion, so it may still take effect
+            register = registers.after(register, (registers.Call("earlier", "set"),))
         self._first = State(
             (*contents, nodes.number([]), nodes.number(map)),
             points,
@@ -103,13 +108,15 @@ class _Search:
 
     def run(self) -> Result:
         came_from: dict[State, tuple[State, str, str, int] | None] = {self._first: None}
-        todo, most = [self._first], self._first.pauses
+        todo = [self._first]
+        choices = defaultdict[State, list[State]](list)  # the states that differ only in what may still happen
         for state in todo:
             if not all(map(state.register.may_hold, self._reads(state.contents))) or not state.register.ways:
                 return Result(len(came_from), self._way_to(state, came_from), set())
             for following, who, name, requests in self._steps(state):
-                more = (following._replace(pauses=number) for number in range(following.pauses + 1, most + 1))
-                if following not in came_from and not any(map(came_from.__contains__, more)):
+                alike = choices[following._replace(late=_NONE, pauses=0)]
+                if not any(one.late >= following.late and one.pauses >= following.pauses for one in alike):
+                    alike.append(following)
                     came_from[following] = state, who, name, requests
                     todo.append(following)
         return Result(len(came_from), [], set(map(self._letters, self._readable)))

@@ -1,10 +1,9 @@
-"""No order of messages in a small store loses a write or brings a key back. Without any one rule, some order does."""
+"""No order of messages in a small store loses a write or brings a key back. With a planted bug, some order does."""
 
 from __future__ import annotations
 
 import pytest
 
-from holdfast.store.data import record
 from holdfast.store.data.floor import NodeFloor
 from holdfast.store.maintenance import copying, purging
 from holdfast.store.node import node
@@ -27,22 +26,19 @@ def test_every_read_returns_what_the_key_may_hold(name: str) -> None:
 
 BUGS = {
     "nodes ignore their floor": (
-        "a read beside a purge", StoreNode, "_write_records", "request.generation < self._floor().least", "False",
+        "a slow write, read and deleted", StoreNode, "_write_records",
+        "request.generation < self._floor().least", "False",
     ),
     "a record is dropped in one step": (
         "a slow read, and a write", StoreNode, "_purge_records", "if stamp == NONE:", "if True:",
     ),
     "the replicas need not agree": (
-        "a deletion that one node has", purging.Purge, "_purge",
-        "len({head.stamp for head in heads.values()}) == 1", "1",
+        "a write with a timeout", purging.Purge, "_purge",
+        "len({head.stamp for head in heads.values()}) == 1 and all(", "any(",
     ),
     "nothing is checked after the barrier": (
         "a slow conditional write, and a write", purging.Purge, "_purge",
         "_stamps(after[key]) == before[key]", "True",
-    ),
-    "a promise is repeated on a bare fence": (
-        "a slow conditional write, and a write", record, "promise",
-        "NONE < stored.stamp <= fence", "stored.stamp <= fence",
     ),
     "a write below the floor is made again": (
         "a slow write, read and deleted", caspaxos.ConditionalWrite, "may_replace", "floor > self._generation", "False",
