@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
-from celery import Celery, chain, group
+from celery import Celery, Task, chain, group
 from celery.contrib.testing.worker import start_worker
 from celery.exceptions import TaskRevokedError
 
 import holdfast
+from holdfast._runtime.threads import drive
+from holdfast.core.once import set_mark
 from holdfast.integrations.celery import queued_once
+from holdfast.lab.servers.redis import RedisServer
 
 hf = holdfast.connect("memory://test_celery_queued_once")
 app = Celery("once", broker="memory://", backend="cache+memory://", set_as_current=False)
@@ -84,3 +90,70 @@ def test_retries_and_parts_of_workflows_are_always_sent(worker: None) -> None:
     unread(index, 8)
     assert chain(index.si(8), index.s()).delay().get(60, interval=0.01) == 8
     assert group(index.s(8), index.s(8)).delay().get(60, interval=0.01) == [8, 8]
+
+
+@app.task(base=queued_once(hf, "index:{product}"))
+def price(product: Any) -> None: ...
+
+
+@pytest.mark.parametrize("product", [9, "x" * 499], ids=["short", "longest"])
+def test_two_tasks_do_not_share_a_key(product: Any) -> None:
+    assert unread(index, product) == unread(index, product) != unread(price, product) == unread(price, product)
+
+
+def test_a_task_that_an_earlier_release_queued_counts_until_it_starts(worker: None) -> None:
+    mark = drive(set_mark(hf.session, "queued:index:10", 3600, b"earlier"))
+    assert unread(index, 10) == "earlier"
+    headers = {"holdfast_queued": ["queued:index:10", mark]}
+    app.send_task(index.name, (10,), task_id="earlier", headers=headers).get(60, interval=0.01)
+    assert unread(index, 10) != "earlier"
+
+
+def test_revoking_a_result_frees_its_key_without_a_worker() -> None:
+    first = price.apply_async((11,), queue="unread")
+    first.revoke()
+    second = unread(price, 11)
+    price.apply_async((11,), queue="unread").revoke()  # the result of a duplicate
+    third = unread(price, 11)
+    assert len({first.id, second, third}) == 3
+    first.revoke()
+    assert unread(price, 11) == third
+
+
+def test_a_task_that_the_backend_knows_as_revoked_does_not_count() -> None:
+    first = unread(price, 12)
+    app.backend.mark_as_revoked(first)  # as a worker does when it hears of `control.revoke`
+    assert first != unread(price, 12) == unread(price, 12)
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("next_sender", ["same", "other"])
+def test_a_send_that_fails_with_the_engine_frees_its_key(tmp_path: Path, next_sender: str) -> None:
+    with (
+        RedisServer(tmp_path, "--appendonly", "yes", "--appendfsync", "always") as server,
+        holdfast.connect(server.url, patience_s=2) as sender,
+        holdfast.connect(server.url) as other,
+    ):
+
+        class Failing(Task):
+            def apply_async(self, args: Any, kwargs: Any, task_id: str, **options: Any) -> Any:
+                if task_id == "unsent":
+                    server.kill()
+                    raise ConnectionError
+                return self.AsyncResult(task_id)
+
+        def send(client: holdfast.Client, task_id: str) -> str:
+            shop = Celery("shop", broker="memory://", set_as_current=False)
+            task = shop.register_task(type("Sent", (queued_once(client, "key", base=Failing),), {"name": "sent"}))
+            while True:
+                with contextlib.suppress(holdfast.Unavailable):  # a busy machine may outlast the patience
+                    return str(task.apply_async(task_id=task_id).id)
+
+        with pytest.raises(ConnectionError):
+            send(sender, "unsent")
+        server.launch()
+        assert server.comes_up()
+        if next_sender == "same":
+            assert send(sender, "next") == "next"
+        while send(other, "next") != "next":
+            time.sleep(0.05)

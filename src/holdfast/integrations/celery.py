@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import hashlib
 import inspect
 import uuid
 from collections.abc import Callable
@@ -17,10 +18,11 @@ from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
 from ..core.locks.names import call_namer
 from ..core.locks.options import LockOptions
-from ..core.once import QUEUED, check_marks, remove_mark, set_mark
+from ..core.once import MARK, QUEUED, check_marks, remove_mark, set_mark
+from ..core.session import Session
 from ..core.work import work
 from ..errors import AcquireTimeout, HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from ..model import Turnstile, check_name
+from ..model import MAX_NAME_BYTES, Claim, ClaimView, Turnstile, check_name
 from ..sync import Client, Lease
 
 # Celery has no type annotations
@@ -195,8 +197,9 @@ _AWAITED = ("link", "link_error", "chain", "chord", "group_id", "reply_to")
 def queued_once(client: Client, name: str, *, keep_s: float = 3600.0, base: Any = _celery.Task) -> Any:
     """Return a class for ``@app.task(base=…)``, whose task is not queued again while it waits for a worker.
 
-    ``{argument}`` in ``name`` is that argument's value. For a duplicate, ``delay`` and ``apply_async`` return the
-    ``AsyncResult`` of the waiting task. It stops counting when it starts or is revoked, or after ``keep_s`` seconds.
+    ``{argument}`` in ``name`` is that argument's value, and each task has its own keys. For a duplicate, ``delay`` and
+    ``apply_async`` return the ``AsyncResult`` of the waiting task. It stops counting when it starts or is revoked, if
+    its send fails, or after ``keep_s`` seconds.
     """
     check_marks(client.capabilities, keep_s)
     check_name(name)
@@ -204,34 +207,92 @@ def queued_once(client: Client, name: str, *, keep_s: float = 3600.0, base: Any 
     def apply_async(self: Any, args: Any = None, kwargs: Any = None, task_id: Any = None, **options: Any) -> Any:
         session, task_id = client.session, str(task_id or uuid.uuid4())
         namer = call_namer(name, self.run)
-        called = QUEUED + (name if namer is None else namer(*args or (), **kwargs or {}))
+        key = name if namer is None else namer(*args or (), **kwargs or {})
         send = functools.partial(base.apply_async, self, args, kwargs, task_id)
         is_awaited = any(map(options.get, _AWAITED))
         try:
-            mark = drive(set_mark(session, called, keep_s, task_id.encode()))
+            called, mark = _mark(self, session, key, keep_s, task_id)
         except Unavailable:
             if not is_awaited:
                 raise
             return send(**options)
         if not isinstance(mark, str):
-            return send(**options) if is_awaited else self.AsyncResult(mark.payload.decode())
+            if is_awaited:
+                return send(**options)
+            return _freeing_on_revoke(self, self.AsyncResult(mark.payload.decode()), called, mark.id)
         options["headers"] = {**(options.get("headers") or {}), _HEADER: [called, mark]}
         try:
-            return send(**options)
+            return _freeing_on_revoke(self, send(**options), called, mark)
         except BaseException:
-            with contextlib.suppress(HoldfastError):
-                drive(remove_mark(session, called, mark))
+            _free(self, called, mark)
             raise
 
-    return type("QueuedOnce", (base,), {"apply_async": apply_async, "_holdfast": client})
+    return type("QueuedOnce", (base,), {"apply_async": apply_async, "_holdfast": (client, keep_s)})
+
+
+def _mark(task: Any, session: Session, key: str, keep_s: float, task_id: str) -> tuple[str, str | ClaimView]:
+    """Set the mark of ``task`` for ``key``. Return its name, and its id or else the mark of the task that waits."""
+    # Earlier releases left out the task's name, and their messages may still wait.
+    former = check_name(QUEUED + key)
+    for found in drive(session.call(session.engine.look(Turnstile(MARK, former, 1)))).admitted:
+        if not _is_void(task, session, found):
+            return former, found
+    called = f"queued({task.name}):{key}"
+    if len(called.encode()) > MAX_NAME_BYTES:
+        called = f"queued#{hashlib.sha256(called.encode()).hexdigest()}"
+    mark = drive(set_mark(session, called, keep_s, task_id.encode()))
+    if not isinstance(mark, str) and _is_void(task, session, mark):
+        drive(remove_mark(session, called, mark.id))
+        mark = drive(set_mark(session, called, keep_s, task_id.encode()))
+    return called, mark
+
+
+def _is_void(task: Any, session: Session, mark: ClaimView) -> bool:
+    """Return whether this client is still removing ``mark``, or the result backend says that its task is revoked."""
+    if mark.id in session.renewer.unreleased:
+        return True
+    # A worker records a revocation at once, but signals it only when the message is due.
+    try:
+        # Asking a backend that is not persistent, such as rpc://, would consume the result.
+        return bool(task.backend.persistent and task.backend.get_state(mark.payload.decode()) == "REVOKED")
+    except Exception as error:  # there is no backend, or it is down
+        raise_interruption(error)
+        return False
+
+
+def _freeing_on_revoke(task: Any, result: Any, called: str, mark: str) -> Any:
+    """Make ``result.revoke()`` remove the mark, which otherwise stays until a worker learns of the revocation."""
+    if type(result) is task.app.AsyncResult:
+        task_id = result.id  # a cycle through `result` would delay the end of its subscription at the backend
+
+        def revoke(*args: Any, **options: Any) -> None:
+            task.AsyncResult(task_id).revoke(*args, **options)
+            _free(task, called, mark)
+
+        result.revoke = revoke
+    return result
+
+
+def _free(task: Any, called: str, mark: str) -> None:
+    """Remove a mark. If the engine is down, as it may be with the broker, go on trying in the background."""
+    client, keep_s = task._holdfast
+    session: Session = client.session
+    try:
+        drive(remove_mark(session, called, mark))
+    except HoldfastError:
+        state = session.new_claim_state(Turnstile(MARK, called, 1), 1, keep_s, claim=Claim(mark, 1, keep_s, ""))
+        state.life = None  # for hooks, it is no lock
+        state.sent(session.runtime.now(), session.new_id)  # only a claim that the engine may have is released
+        state.unanswered()
+        session.renewer.drop(state)
 
 
 def _unmark(sender: Any, request: Any = None, **_: object) -> None:
     """Let a task be queued again. The call after the run makes up for one before it that failed."""
-    if client := getattr(sender, "_holdfast", None):
+    if hasattr(sender, "_holdfast"):
         headers: Any = (request or sender.request).headers
         if headers and (mark := headers.get(_HEADER)):
-            drive(remove_mark(client.session, *mark))
+            _free(sender, *mark)
 
 
 for _signal in (_signals.task_prerun, _signals.task_postrun, _signals.task_revoked):
