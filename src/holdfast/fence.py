@@ -12,6 +12,7 @@ refuses such a late write:
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import itertools
 import re
@@ -20,6 +21,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache, partial
 from typing import Any, Protocol
 
+from ._util.unawaited import log, must_await
 from .errors import Misuse, StaleToken, shown
 from .placement.hashing import is_whole
 
@@ -27,6 +29,8 @@ MAX_TOKEN = 2**53 - 1
 """The highest token. Redis scripts compute with doubles, which are exact up to this number."""
 
 _NAME = re.compile(r'(\w+|"[^"]+")(\.(\w+|"[^"]+"))*')
+
+_NO_TRANSACTION = "fence.row() on %s ran outside a transaction, so it protects no later write: begin one first"
 
 _SCRIPT = """
 if tonumber(redis.call('GET', KEYS[1]) or 0) > tonumber(ARGV[1]) then return {0} end
@@ -66,27 +70,36 @@ def sql(
     """Build an UPDATE statement that stores a fencing token in a table row. Return the statement and its parameters,
     for you to execute with any database driver.
 
-    The statement changes nothing if the row already has a higher token, from a newer holder of the lock.
+    The statement changes nothing if the row already has a higher token, from a newer holder of the lock: check
+    that it has matched a row.
 
     ``key`` identifies the row, as in ``{"id": 42}``. There are two keyword arguments. ``column`` names the token's
-    column, by default "fence". ``mark`` is your driver's placeholder, by default ``%s``.
+    column, by default "fence". ``mark`` is your driver's placeholder, by default ``%s``; ``$1`` is counted up.
     """
     for name in (table, column, *key):
         if not _NAME.fullmatch(name):
             raise Misuse(
                 f"{name!r} is not a valid table or column name; put names with special characters in double quotes"
             )
-    if not key:
+    if not key or any(value is None for value in key.values()):
         raise Misuse(
-            "cannot store the fencing token, because the argument 'key' is empty; it must identify a table row, "
-            "such as {'id': 42}"
+            f"cannot store the fencing token, because the argument 'key' is {dict(key)}; it must identify a table row "
+            "without None, such as {'id': 42}"
         )
     number = token_of(token)
-    where = " AND ".join(f"{name} = {mark}" for name in key)
+    first, *marks, last = _marks(mark, len(key) + 2)
     return (
-        f"UPDATE {table} SET {column} = {mark} WHERE {where} AND {column} <= {mark}",
+        f"UPDATE {table} SET {column} = {first} WHERE {_where(key, marks)} AND {column} <= {last}",
         [number, *key.values(), number],
     )
+
+
+def _marks(mark: str, count: int) -> list[str]:
+    return [f"${place + 1}" if mark == "$1" else mark for place in range(count)]
+
+
+def _where(key: Mapping[str, Any], marks: list[str]) -> str:
+    return " AND ".join(f"{name} = {mark}" for name, mark in zip(key, marks, strict=True))
 
 
 def row(
@@ -97,38 +110,103 @@ def row(
     *,
     column: str = "fence",
     mark: str = "%s",
-) -> None:
+) -> Any:
     """Store a fencing token in a row of an SQL table. Raise `StaleToken` instead if a newer holder of
     the lock has written the row.
 
     Call this first in a transaction. The row stays locked until the transaction ends, and lower
     tokens are refused from now on.
 
-    ``cursor`` is a cursor of any PEP 249 driver. ``key`` identifies the row, as in ``{"id": 42}``. ``token`` is your
-    lease or its fencing token.
+    ``cursor`` is a cursor of any PEP 249 driver. With an asyncio cursor or a connection of asyncpg, await the result.
+    ``key`` identifies one row, as in ``{"id": 42}``. ``token`` is your lease or its fencing token.
 
     The keyword argument ``column`` names the table's column for tokens, defined for example as
     ``fence bigint NOT NULL DEFAULT 0``. The keyword argument ``mark`` is the driver's parameter
     placeholder (``?`` for sqlite3).
 
-    Raises `Misuse` if there is no such row.
+    Raises `Misuse` if there is no such row. Outside a transaction, so does an awaited call; a blocking one warns.
     """
-    cursor.execute(*sql(table, key, token, column=column, mark=mark))
-    if cursor.rowcount:
-        return
-    where = " AND ".join(f"{name} = {mark}" for name in key)
-    cursor.execute(f"SELECT {column} FROM {table} WHERE {where}", [*key.values()])
-    found = cursor.fetchone()
-    if found is None:
+    is_asyncpg = hasattr(type(cursor), "fetchval") and hasattr(type(cursor), "is_in_transaction")
+    if not is_asyncpg and not hasattr(cursor, "rowcount"):
         raise Misuse(
-            f"the table {table} has no row with {dict(key)}; insert the row before you check a fencing token against it"
+            f"fence.row() takes a cursor or a connection of asyncpg, not {type(cursor).__module__}."
+            f"{type(cursor).__name__}; with SQLAlchemy, use holdfast.integrations.sqlalchemy.execute_fenced()"
         )
-    if found[0] == token_of(token):
-        return  # rowcount was 0 only because MySQL drivers do not count unchanged rows
-    raise StaleToken(
-        f"token {token_of(token)} is older than token {found[0]}, which is stored in the row {dict(key)} of "
-        f"{table}: another client has held the lock in the meantime"
+    number, mark, key = token_of(token), "$1" if is_asyncpg else mark, dict(key)
+    update, parameters = sql(table, key, number, column=column, mark=mark)
+    connection: Any = getattr(cursor, "connection", None)
+    # In psycopg's pipeline mode, a cursor may show the result of an earlier statement, so each gets a new cursor.
+    # The status of the transaction lags too.
+    is_piped = getattr(getattr(connection, "pgconn", None), "pipeline_status", 0) in (1, 2)  # on, or aborted
+    execute = connection.execute if is_piped else cursor.execute
+    sent = execute(update, *parameters) if is_asyncpg else execute(update, parameters)
+
+    async def check() -> None:
+        reply = await _settled(sent)
+        if (not cursor.is_in_transaction()) if is_asyncpg else (not is_piped and _has_committed(connection)):
+            if inspect.isawaitable(sent):
+                raise Misuse(_NO_TRANSACTION % table)
+            _warn_of_no_transaction(table)
+        if (reply == "UPDATE 1") if is_asyncpg else (not is_piped and cursor.rowcount == 1):
+            return
+        # No other count proves anything: -1 is unknown, and MySQL's drivers do not count unchanged rows.
+        # Only MySQL executes the comment. Without it, it would read a snapshot from before the newer holder's write.
+        select = f"SELECT {column} FROM {table} WHERE {_where(key, _marks(mark, len(key)))} /*! FOR UPDATE */"
+        if is_asyncpg:
+            rows = await cursor.fetch(select, *key.values())
+        else:
+            reply = await _settled(execute(select, [*key.values()]))
+            rows = await _settled((reply if is_piped else cursor).fetchall())
+        _judge([_only_value(one) for one in rows], number, f"the row {key} of {table}")
+
+    if inspect.isawaitable(sent):
+        return must_await(f"fence.row() on {table}", check())
+    with contextlib.suppress(StopIteration):
+        check().send(None)  # with a blocking cursor, it runs to its end
+        raise Misuse(f"fence.row() cannot use {type(cursor).__name__}, which is partly blocking and partly asyncio")
+
+
+async def _settled(reply: Any) -> Any:
+    return await reply if inspect.isawaitable(reply) else reply
+
+
+def _has_committed(connection: Any) -> bool:
+    """Return whether a connection of psycopg, SQLite or PyMySQL says that it is in no transaction."""
+    status = getattr(connection, "server_status", None)
+    return (
+        getattr(getattr(connection, "info", None), "transaction_status", None) == 0
+        or getattr(connection, "in_transaction", None) is False
+        or (isinstance(status, int) and not status & 1)  # SERVER_STATUS_IN_TRANS
     )
+
+
+@lru_cache(maxsize=1 << 10)  # once for each table
+def _warn_of_no_transaction(table: str) -> None:
+    log.warning(_NO_TRANSACTION, table)
+
+
+def _only_value(found: Any) -> Any:
+    """Return the value of a row with one column, which a driver may give as a sequence, a mapping or bare."""
+    if hasattr(found, "values"):
+        return next(iter(found.values()))
+    return found[0] if hasattr(found, "__getitem__") else found
+
+
+def _judge(stored: list[Any], token: int, where: str) -> None:
+    """Raise unless the tokens that are ``stored`` after the UPDATE show that it has accepted ``token``."""
+    if not stored:
+        raise Misuse(f"there is no row to check a fencing token against: insert {where} first")
+    for found in stored:
+        if found is None or int(found) < token:
+            raise Misuse(
+                f"token {token} was not stored in {where}, which has {found}: its column must be NOT NULL DEFAULT 0, "
+                "and no trigger or policy may skip the UPDATE"
+            )
+        if int(found) > token:
+            raise StaleToken(
+                f"token {token} is older than token {found}, which is stored in {where}: another client has held the "
+                "lock in the meantime"
+            )
 
 
 def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments: Any) -> Any:
@@ -140,10 +218,17 @@ def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments
 
     ``client`` is a redis-py or valkey-py client; with an asyncio client, await the result. The highest token is stored
     under a second key, ``{KEY}:fence``, which is never removed.
+
+    Raises `Misuse` for a pipeline that queues its commands, since the reply would come too late to refuse anything.
     """
-    number = token_of(token)
+    number, kinds = token_of(token), {kind.__name__ for kind in type(client).__mro__}
+    if not isinstance(key, str):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise Misuse(f"the key for fence.redis() must be text, not {shown(key)}")
+    # Between WATCH and MULTI, a pipeline runs each command at once.
+    if "ClusterPipeline" in kinds or ("Pipeline" in kinds and (not client.watching or client.explicit_transaction)):
+        raise Misuse(f"fence.redis() cannot check a token in a {type(client).__name__}: pass the client itself")
     fence_key, other = _fence_keys(key)
-    if other and any(kind.__name__ == "RedisCluster" for kind in type(client).__mro__):
+    if other and "RedisCluster" in kinds:
         fence_key, other = other, ""
 
     def check(fence_key: str) -> Any:
@@ -156,7 +241,8 @@ def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments
             raise
         reply = check(other)
     if inspect.isawaitable(reply):
-        return _await_result(reply, number, key, partial(check, other) if other else None)
+        again = partial(check, other) if other else None
+        return must_await(f"fence.redis() on {key!r}", _await_result(reply, number, key, again))
     return _result(reply, number, key)
 
 

@@ -377,3 +377,11 @@ def test_a_model_of_sqlmodel_can_be_fenced(engine: Engine) -> None:
     assert Letter(id=2, fence=8).model_dump() == {"id": 2, "paid": 0, "fence": 8}
     with sqlmodel.Session(engine) as session, pytest.raises(Misuse, match="execute_fenced"):
         session.exec(delete(Letter))
+
+
+def test_a_flush_is_checked_although_the_driver_counts_no_rows(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sqlalchemy.CursorResult.rowcount", -1)
+    with Session(engine) as session:
+        session.get_one(Invoice, 1).fence = 6
+        with pytest.raises(StaleToken):
+            session.flush()

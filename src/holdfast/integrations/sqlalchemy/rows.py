@@ -99,14 +99,20 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
     where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
     # SQLAlchemy sends its own UPDATE too, so a column with `onupdate` would change twice.
     unchanged = {column: column for column in table.c if column.onupdate is not None}
-    if connection.execute(update(table).where(*where, fence <= token).values({**unchanged, fence: token})).rowcount:
+    store = update(table).where(*where, accepts(fence, token)).values({**unchanged, fence: token})
+    if connection.execute(store).rowcount > 0:  # -1 means that the driver does not know
         return
-    newest = connection.execute(latest(select(fence).where(*where))).scalar()
-    if newest is not None:  # None means that the row was deleted, which SQLAlchemy reports itself
+    newest = connection.execute(latest(select(fence).where(*where, fence != token))).scalar()
+    if newest is not None:  # SQLAlchemy itself reports a row that was deleted
         raise StaleToken(
             f"fencing token {token} is older than token {newest}, which is stored in {name}: a later holder "
             "of the lock has changed this row"
         )
+
+
+def accepts(fence: ColumnElement[int], token: object) -> ColumnElement[bool]:
+    """Return the condition that a row accepts ``token``. A column that the application declares may hold NULL."""
+    return (fence <= token) | fence.is_(None) if getattr(fence, "nullable", False) else fence <= token
 
 
 def latest(query: Select[Any]) -> Select[Any]:

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, cast, overload
 from sqlalchemy import ColumnElement, Connection, CursorResult, Delete, Update, inspect, select
 from sqlalchemy.orm import Session, scoped_session
 
+from ..._util.unawaited import must_await
 from ...errors import Misuse, StaleToken
 from ...fence import HasToken, token_of
 from .refusals import CHECKED
-from .rows import Fenced, latest
+from .rows import Fenced, accepts, latest
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
@@ -43,10 +44,12 @@ def execute_fenced(connection: Any, statement: Update | Delete, token: int | Has
     """
     fence = _fence_of(statement)
     number = token_of(token)
+    if type(connection).__name__.endswith("sessionmaker"):  # nobody would commit the session that it makes
+        raise Misuse(f"execute_fenced() takes a session or a connection, not the {type(connection).__name__} itself")
     if callable(connection):  # a scoped session, which returns the session of this thread or task
         connection = connection()
     if hasattr(connection, "run_sync"):
-        return connection.run_sync(_execute, statement, fence, number)
+        return must_await("execute_fenced()", connection.run_sync(_execute, statement, fence, number))
     return _execute(connection, statement, fence, number)
 
 
@@ -77,7 +80,7 @@ def _execute(
     if isinstance(statement, Update):
         # The statement may already set the column, by name or by object, so both forms are overridden.
         statement = statement.values(fence=number).values({fence: number})
-    done = connection.execute(statement.where(fence <= number).execution_options(**{CHECKED: True}))
+    done = connection.execute(statement.where(accepts(fence, number)).execution_options(**{CHECKED: True}))
     options: dict[str, Any] = {}
     if isinstance(connection, Session) and (entity := statement.entity_description.get("entity")) is not None:
         # A session may use a different database for each class.

@@ -1,0 +1,27 @@
+"""Reports a check of a fencing token that nobody awaits."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Awaitable, Coroutine
+from typing import Any, TypeVar
+
+from .messages import get_logger
+
+T = TypeVar("T")
+
+log = get_logger("holdfast.fence")
+
+
+def must_await(what: str, check: Awaitable[T]) -> Coroutine[Any, Any, T]:
+    """Return a coroutine that awaits ``check``. If it is dropped before it starts, an error is logged."""
+
+    async def run() -> T:
+        report.detach()
+        return await check
+
+    # Python's own warning is shown once, bypasses the log, and does not say that data is unprotected.
+    coroutine = run()
+    coroutine.__qualname__ = what
+    report = weakref.finalize(coroutine, log.error, "%s was never awaited, so it has checked no fencing token", what)
+    return coroutine

@@ -1,0 +1,180 @@
+"""A fence refuses a stale token with each driver and in each of its modes, or says that it cannot."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import sqlite3
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import aiosqlite
+import asyncpg
+import psycopg
+import pymysql
+import pytest
+import redis
+import redis.asyncio
+import sqlalchemy
+from psycopg.rows import dict_row, scalar_row, tuple_row
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
+from sqlalchemy.orm import sessionmaker
+
+from holdfast import Misuse, StaleToken, fence
+from holdfast.integrations.sqlalchemy import execute_fenced
+from holdfast.lab.servers.mysql import MySqlServer
+from holdfast.lab.servers.postgres import PostgresServer
+
+pytestmark = pytest.mark.live
+
+CREATE = "CREATE TEMPORARY TABLE stock (id int, fence bigint)"
+FILL = "INSERT INTO stock VALUES (1, 5), (2, NULL)"
+STOCK = sqlalchemy.table("stock", sqlalchemy.column("fence"))
+
+
+@pytest.fixture
+def url(postgres_session: PostgresServer) -> str:
+    return f"postgresql://postgres@127.0.0.1:{postgres_session.port}/postgres"
+
+
+@pytest.fixture
+def sqlite() -> Iterator[sqlite3.Connection]:
+    with contextlib.closing(sqlite3.connect(":memory:")) as connection:
+        connection.executescript(f"{CREATE}; {FILL}")
+        yield connection
+
+
+@contextlib.asynccontextmanager
+async def autocommitting(driver: str, url: str) -> AsyncIterator[Any]:
+    """Yield what `fence.row` takes of an asyncio driver."""
+    if driver == "asyncpg":
+        async with asyncpg.create_pool(url, min_size=1) as pool, pool.acquire() as connection:
+            yield connection
+    elif driver == "aiosqlite":
+        async with aiosqlite.connect(":memory:", isolation_level=None) as db:
+            yield await db.cursor()
+    else:
+        async with await psycopg.AsyncConnection.connect(url, autocommit=True, row_factory=dict_row) as postgres:
+            yield postgres.cursor()
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "aiosqlite", "psycopg", "psycopg in a pipeline"])
+def test_an_asyncio_driver_refuses_a_stale_token(driver: str, url: str, caplog: pytest.LogCaptureFixture) -> None:
+    async def use() -> None:
+        async with autocommitting(driver, url) as cursor:
+
+            def check(row: int, token: int) -> Any:
+                return fence.row(cursor, "stock", {"id": row}, token, mark="?" if driver == "aiosqlite" else "%s")
+
+            await cursor.execute(CREATE)
+            await cursor.execute(FILL)
+            with pytest.raises(Misuse, match="outside a transaction"):
+                await check(1, 5)
+            await cursor.execute("BEGIN")
+            async with cursor.connection.pipeline() if "pipeline" in driver else contextlib.nullcontext():
+                await check(1, 7)
+                await asyncio.create_task(check(1, 7))
+                with pytest.raises(StaleToken, match="token 6 is older than token 7"):
+                    await check(1, 6)
+                with pytest.raises(Misuse, match="NOT NULL"):
+                    await check(2, 8)
+                with pytest.raises(Misuse, match="no row"):
+                    await check(3, 8)
+            await cursor.execute("ROLLBACK")
+
+    asyncio.run(use())
+    assert "never awaited" not in caplog.text
+
+
+@pytest.mark.parametrize("rows", [tuple_row, dict_row, scalar_row])
+def test_in_a_pipeline_an_earlier_result_is_not_taken_for_the_check(url: str, rows: Any) -> None:
+    with psycopg.connect(url, row_factory=rows) as connection, connection.pipeline():
+        cursor = connection.cursor()
+        cursor.execute(CREATE).execute(FILL)
+        for _ in range(20):
+            cursor.execute("SELECT 4")
+            with pytest.raises(StaleToken, match="older than token 5"):
+                fence.row(cursor, "stock", {"id": 1}, 4)
+        fence.row(cursor, "stock", {"id": 1}, 6)
+
+
+def test_an_unknown_rowcount_admits_no_stale_token(sqlite: sqlite3.Connection) -> None:
+    cursor = sqlite.cursor(type("Uncounted", (sqlite3.Cursor,), {"rowcount": -1}))
+    fence.row(cursor, "stock", {"id": 1}, 7, mark="?")
+    with pytest.raises(StaleToken):
+        fence.row(cursor, "stock", {"id": 1}, 6, mark="?")
+
+
+def test_on_mysql_a_snapshot_with_the_own_token_admits_no_late_write(mysql_session: MySqlServer) -> None:
+    engine = sqlalchemy.make_url(mysql_session.url)
+    address = engine.translate_connect_args(username="user")
+    with pymysql.connect(**address) as late, pymysql.connect(**address, autocommit=True) as new:
+        new.cursor().execute("CREATE TABLE snapshots (id int PRIMARY KEY, fence bigint) SELECT 1 id, 5 fence")
+        cursor = late.cursor(pymysql.cursors.DictCursor)
+        fence.row(cursor, "snapshots", {"id": 1}, 5)
+        late.commit()
+        cursor.execute("SELECT * FROM snapshots")
+        new.cursor().execute("UPDATE snapshots SET fence = 6")
+        with pytest.raises(StaleToken):
+            fence.row(cursor, "snapshots", {"id": 1}, 5)
+        late.rollback()
+        cursor.execute("DROP TABLE snapshots")
+
+
+def test_a_blocking_check_outside_a_transaction_warns_once(
+    sqlite: sqlite3.Connection, caplog: pytest.LogCaptureFixture
+) -> None:
+    fence.row(sqlite.cursor(), "stock", {"id": 1}, 5, mark="?")
+    sqlite.isolation_level = None
+    sqlite.execute("ALTER TABLE stock RENAME TO unguarded")
+    for token in (6, 7):
+        fence.row(sqlite.cursor(), "unguarded", {"id": 1}, token, mark="?")
+    assert caplog.text.count("outside a transaction") == caplog.text.count("on unguarded") == 1
+
+
+def test_what_cannot_check_a_token_is_refused_by_name(sqlite: sqlite3.Connection) -> None:
+    for wrong in (sqlite, AsyncSession()):
+        with pytest.raises(Misuse, match=type(wrong).__name__):
+            fence.row(wrong, "stock", {"id": 1}, 7)
+    makers: list[Any] = [sessionmaker(), async_sessionmaker()]
+    for maker in makers:
+        with pytest.raises(Misuse, match="sessionmaker"):
+            execute_fenced(maker, STOCK.delete(), 7)
+    with pytest.raises(Misuse, match="None"):
+        fence.sql("stock", {"id": 1, "shop": None}, 7)
+
+
+def test_a_statement_does_not_skip_a_row_without_a_token(sqlite: sqlite3.Connection) -> None:
+    with sqlalchemy.create_engine("sqlite://", creator=lambda: sqlite).connect() as connection:
+        stock = sqlalchemy.Table("stock", sqlalchemy.MetaData(), autoload_with=connection)
+        assert execute_fenced(connection, stock.update(), 7).rowcount == 2
+
+
+def test_a_redis_pipeline_is_refused_before_anything_is_queued(redis_url: str) -> None:
+    with redis.Redis.from_url(redis_url) as client, client.pipeline() as pipeline:
+        for queueing in (pipeline, redis.asyncio.Redis.from_url(redis_url).pipeline()):
+            with pytest.raises(Misuse, match="Pipeline"):
+                fence.redis(queueing, 5, "SET", "piped", 1)
+            assert len(queueing) == 0
+        pipeline.watch("other")
+        assert fence.redis(pipeline, 5, "SET", "piped", 1) == b"OK"
+        pipeline.multi()
+        with pytest.raises(Misuse, match="Pipeline"):
+            fence.redis(pipeline, 5, "SET", "piped", 2)
+        with pytest.raises(Misuse, match="None"):
+            fence.redis(client, 5, "GET", None)  # type: ignore[arg-type]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_check_that_nobody_awaits_is_logged(redis_url: str, caplog: pytest.LogCaptureFixture) -> None:
+    async def forget() -> None:
+        async with autocommitting("aiosqlite", "") as cursor, redis.asyncio.Redis.from_url(redis_url) as client:
+            fence.row(cursor, "stock", {"id": 1}, 7)
+            fence.redis(client, 7, "GET", "stock")
+            execute_fenced(AsyncSession(), STOCK.delete(), 7)  # type: ignore[unused-coroutine]
+
+    asyncio.run(forget())
+    gc.collect()
+    errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
+    assert [error.partition("(")[0] for error in errors] == ["fence.row", "fence.redis", "execute_fenced"]
