@@ -33,14 +33,16 @@ _NAMES = {
     "core.locks.claimants": "Claimant",
     "core.locks.options": "LockOptions",
     "core.locks.waiting": "Adaptive Backoff Poll Queue Spin Strategy",
+    "core.once": "OnceRun current_run",
+    "core.once_results": "Serializer",
     "core.partitions.assignment": "Assignment",
     "core.partitions.callbacks": "PartitionEvent",
     "core.partitions.membership": "Participant",
     "core.partitions.worker": "Preference Worker",
     "core.work": "work",
     "errors": """
-        AcquireTimeout HoldfastError LeaseLost Misuse NoResult OutcomeUnknown RateLimited StaleToken Unavailable
-        Unsupported
+        AcquireTimeout HoldfastError KeyReused LeaseLost Misuse NoResult OutcomeUnknown RateLimited StaleToken
+        Unavailable Unsupported
     """,
     "model": "CellSnapshot Change Claim Turnstile",
     "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Placement Rendezvous",
@@ -87,6 +89,9 @@ if TYPE_CHECKING:
     from .core.locks.waiting import Queue as Queue
     from .core.locks.waiting import Spin as Spin
     from .core.locks.waiting import Strategy as Strategy
+    from .core.once import OnceRun as OnceRun
+    from .core.once import current_run as current_run
+    from .core.once_results import Serializer as Serializer
     from .core.partitions.assignment import Assignment as Assignment
     from .core.partitions.callbacks import PartitionEvent as PartitionEvent
     from .core.partitions.membership import Participant as Participant
@@ -95,6 +100,7 @@ if TYPE_CHECKING:
     from .core.work import work as work
     from .errors import AcquireTimeout as AcquireTimeout
     from .errors import HoldfastError as HoldfastError
+    from .errors import KeyReused as KeyReused
     from .errors import LeaseLost as LeaseLost
     from .errors import Misuse as Misuse
     from .errors import NoResult as NoResult

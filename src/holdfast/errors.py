@@ -76,6 +76,10 @@ class Misuse(HoldfastError, ValueError):
     """A call was wrong, for example because of an invalid argument. The message says what would be right."""
 
 
+class KeyReused(Misuse):
+    """A key of `Client.once` with ``same_arguments`` has had its run with other arguments. Nothing was run."""
+
+
 def other_layout(what: str, found: object, known: int) -> Misuse:
     """Return the error for data of the layout ``found``, where this release reads ``known``."""
     if (number := str(found)).isdecimal() and int(number) < known:

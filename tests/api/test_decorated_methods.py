@@ -180,7 +180,7 @@ def test_a_blocking_lock_refuses_a_coroutine_that_would_run_without_it() -> None
         return 1
 
     decorated = hf.lock("x")(passes_on(report))
-    with pytest.raises(Misuse, match=r"returned a coroutine, .*: use an asyncio lock from holdfast\.aio"):
+    with pytest.raises(Misuse, match=r"returned <coroutine .* use an asyncio lock from holdfast\.aio"):
         decorated()
     runs_it = functools.wraps(report)(lambda: asyncio.run(report()))
     assert hf.lock("x")(runs_it)() == 1

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import functools
 import itertools
 import json
+import pickle
 import random
 from collections.abc import Iterable
+from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
 
-from holdfast import Misuse, NoResult, OutcomeUnknown, testing
-from holdfast.core.once import periods
+from holdfast import KeyReused, LeaseLost, Misuse, NoResult, OutcomeUnknown, current_run, testing
+from holdfast._runtime.threads import drive
+from holdfast.core.once import periods, set_mark
 from holdfast.engines.memory import CAPABILITIES
 from tests.support.apis import Api, go
 
@@ -276,3 +283,229 @@ def test_the_engine_in_memory_drops_expired_keys(hf: Any) -> None:
 def test_bad_settings_are_refused_at_once(hf: Any, options: dict[str, Any]) -> None:
     with pytest.raises(Misuse, match=r"period|slack|time zone"):
         hf.once_per("a", **{"period_s": 60, **options})
+
+
+# -- what a run is told, and when it begins
+
+
+@both_apis
+def test_the_work_knows_its_lease_and_its_period(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        hf.session.runtime.wall = lambda: NOON
+        look = api.function(lambda: [current_run().lease.name, current_run().lease.is_held, str(current_run().period)])
+        daily = hf.once_per("job", timedelta(days=1), tz="Europe/Berlin")
+        assert await go(daily.call(look)) == ["job", True, "2031-05-05 00:00:00+02:00"]
+        assert await go(hf.once("key").call(look)) == ["key", True, "None"]
+        with pytest.raises(Misuse, match="only inside"):
+            current_run()
+
+    api.run(scenario)
+
+
+@pytest.mark.parametrize("tz", ["Europe/London", "America/Santiago", "Australia/Lord_Howe", "Asia/Kolkata"])
+@pytest.mark.parametrize("period_s", [3600, DAY_S, 7 * DAY_S])
+def test_a_period_has_one_beginning_from_wherever_it_is_seen(tz: str, period_s: int) -> None:
+    rules, first = periods(CAPABILITIES, "x", period_s, None, tz, False), datetime(2025, 1, 1, tzinfo=UTC).timestamp()
+    for at in range(int(first), int(first) + 365 * DAY_S, 5 * 3600 + 7):
+        number = rules._number(at)
+        start = rules.start_of(number, at)
+        assert (rules._number(start - 1) < number, rules._number(start), start <= at) == (True, number, True)
+        assert rules.start_of(number, start - 1) == start
+
+
+def on_a_clock(hf: Any) -> list[float]:
+    """Return the wall clock of a client, which only its sleeps and the test turn."""
+    clock = [NOON]
+
+    async def sleep(seconds: float) -> None:
+        clock[0] += seconds
+
+    hf.session.runtime.wall, hf.session.runtime.sleep = lambda: clock[0], sleep
+    return clock
+
+
+@pytest.mark.parametrize("timeout_s", [None, 0])
+def test_a_job_that_is_polled_runs_when_each_period_begins(hf: Any, timeout_s: float | None) -> None:
+    clock, ran = on_a_clock(hf), []
+    job = hf.once_per("job", 60, tz="UTC", timeout_s=timeout_s)(lambda: ran.append(clock[0] - NOON))
+    while clock[0] < NOON + 200:
+        job()
+        clock[0] += 1
+    assert ran == [0, 60, 120, 180]
+
+
+def test_a_tick_that_is_early_waits_for_its_period(hf: Any) -> None:
+    clock = on_a_clock(hf)
+    job = hf.once_per("job", 3600, tz="UTC")(lambda: (clock[0], current_run().period.timestamp()))
+    job()
+    clock[0] += 3595
+    assert job() == (NOON + 3600, NOON + 3600)
+
+
+def test_with_at_most_once_a_duplicate_of_the_same_tick_does_not_wait_for_the_run() -> None:
+    async def scenario(hf: Any) -> None:
+        hf.session.runtime.wall = lambda: NOON
+        over = asyncio.Event()
+        job = hf.once_per("job", DAY_S, at_most_once=True)(over.wait)
+        async with hf.lock("job"):  # so that each finds the period open, and the lock taken
+            calls = [asyncio.create_task(job()) for _ in range(4)]
+            await asyncio.sleep(0.01)
+        results = asyncio.as_completed(calls)
+        assert [await next(results) for _ in range(3)] == [None] * 3
+        over.set()
+        assert await next(results) is True
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.parametrize("at_most_once", [False, True])
+@pytest.mark.parametrize("timeout_s", [None, 0])
+def test_a_period_inside_its_own_lock_is_refused(hf: Any, at_most_once: bool, timeout_s: float | None) -> None:
+    with hf.lock("job"), pytest.raises(Misuse, match="would wait for itself"):
+        hf.once_per("job", DAY_S, at_most_once=at_most_once, timeout_s=timeout_s).call(pytest.fail)
+
+
+# -- keys that are missing or shared
+
+
+@pytest.mark.parametrize("recipe", ["once", "once_per"])
+@pytest.mark.parametrize("missing", [None, "", b""])
+def test_a_missing_part_of_a_key_is_refused_unless_it_is_meant(hf: Any, recipe: str, missing: object) -> None:
+    for name in "{user}:{key}", "{user}:{order.key}":
+        pay = getattr(hf, recipe)(name, DAY_S)(lambda user, key, order: "paid")
+        with pytest.raises(Misuse, match="would count as one"):
+            pay("ada", missing, SimpleNamespace(key=missing))
+        assert pay(name, 0, SimpleNamespace(key=0)) == "paid"
+    assert getattr(hf, recipe)("{key!s}.", DAY_S)(lambda key: "paid")(missing) == "paid"
+
+
+@pytest.mark.parametrize("missing", [None, ""])
+def test_nothing_has_a_missing_name(hf: Any, missing: object) -> None:
+    for make in "lock", "rwlock", "cell", "group", "election", "once":
+        with pytest.raises(Misuse, match="name"):
+            getattr(hf, make)(missing)
+    for make in "semaphore", "rate_limit", "once_per", "partitions", "barrier", "latch":
+        with pytest.raises(Misuse, match="name"):
+            getattr(hf, make)(missing, 2)
+
+
+def test_two_functions_with_one_name_get_a_warning(hf: Any, caplog: pytest.LogCaptureFixture) -> None:
+    def charge(id: int) -> None: ...
+
+    def ship(order: int) -> None: ...
+
+    for _ in range(2):
+        hf.once("order:{id}")(charge)
+    hf.once("ship:{order}")(ship)
+    assert not caplog.records
+    hf.once("order:{order}")(ship)
+    assert "share the name 'order:{order}'" in caplog.text
+
+
+# -- arguments and results
+
+Price = make_dataclass("Price", ["amount"])
+
+
+@both_apis
+@pytest.mark.parametrize(("same_arguments", "is_note_compared"), [(True, True), (["price"], False)])
+def test_a_key_with_other_arguments_is_refused(api: Api, same_arguments: Any, is_note_compared: bool) -> None:
+    async def scenario(hf: Any) -> None:
+        pay = hf.once("pay:{key}", same_arguments=same_arguments)(api.function(lambda key, price, note="": note))
+        assert await go(pay("a", Price(Decimal(5)))) == await go(pay(note="", price=Price(Decimal(5)), key="a")) == ""
+        with pytest.raises(KeyReused, match="'pay:a' has run with other arguments"):
+            await go(pay("a", Price(Decimal(6))))
+        with pytest.raises(KeyReused) if is_note_compared else contextlib.nullcontext():
+            assert await go(pay("a", Price(Decimal(5)), "again")) == ""
+
+    api.run(scenario)
+
+
+@pytest.mark.parametrize(("names", "arguments"), [(True, ()), (True, (object(),)), (["amount"], (1,))], ids=str)
+def test_arguments_that_cannot_be_compared_are_refused_before_the_run(hf: Any, names: Any, arguments: Any) -> None:
+    work = (lambda price: pytest.fail("ran")) if arguments else (lambda: pytest.fail("ran"))
+    with pytest.raises(Misuse, match="cannot be compared"):
+        hf.once("a", same_arguments=names).call(work, *arguments)
+
+
+@pytest.mark.parametrize(
+    "options", [{"same_arguments": "amount"}, {"same_arguments": []}, {"serializer": repr}], ids=str
+)
+def test_a_wrong_option_of_a_key_is_named(hf: Any, options: dict[str, Any]) -> None:
+    with pytest.raises(Misuse, match=f"^{next(iter(options))} must"):
+        hf.once("a", **options)
+
+
+@pytest.mark.parametrize(
+    ("serializer", "result"), [(pickle, {Decimal(1)}), (SimpleNamespace(dumps=str, loads=Decimal), Decimal("0.10"))]
+)
+def test_a_serializer_stores_the_result(hf: Any, serializer: Any, result: object) -> None:
+    once = hf.once("a", serializer=serializer)
+    assert once.call(lambda: result) == once.call(pytest.fail) == result
+    with pytest.raises(NoResult, match="needs the serializer"):
+        hf.once("a").call(pytest.fail)
+
+
+def test_a_record_from_before_the_options_still_counts_and_plain_records_stay_plain(hf: Any) -> None:
+    hf.once("a").call(lambda: ["#:"])
+    assert drive(set_mark(hf.session, "done:a", 1)).payload == b'["#:"]'
+    assert hf.once("a", serializer=pickle, same_arguments=True).call(lambda amount: pytest.fail("ran"), 1) == ["#:"]
+
+
+def test_a_result_that_breaks_the_serializer_still_counts_with_its_arguments(hf: Any) -> None:
+    once = hf.once("a", serializer=pickle, same_arguments=True)
+    for amount, error in (1, "nor does a serializer"), (1, "could not be stored"), (2, "other arguments"):
+        with pytest.raises((Misuse, NoResult), match=error):
+            once.call(lambda amount: lambda: None, amount)
+
+
+# -- lost leases
+
+
+def test_a_runner_that_has_lost_its_lease_records_nothing(hf: Any) -> None:
+    with pytest.raises(LeaseLost, match="has run, but is not recorded"):
+        hf.once("a").call(lambda: hf.lose(current_run().lease) or "stale")
+    assert hf.once("a").call(lambda: "rightful") == "rightful"
+
+
+def test_a_record_that_arrives_during_a_run_is_what_every_caller_gets(hf: Any) -> None:
+    def work() -> str:
+        drive(set_mark(hf.session, "done:a", 100, b'"delayed"'))
+        return "second"
+
+    assert hf.once("a").call(work) == hf.once("a").call(pytest.fail) == "delayed"
+
+
+# -- work that would run after its call
+
+
+def plain() -> Any:
+    yield pytest.fail("ran")
+
+
+async def asynchronous() -> Any:
+    yield pytest.fail("ran")
+
+
+@both_apis
+@pytest.mark.parametrize("recipe", ["lock", "once", "once_per"])
+@pytest.mark.parametrize(
+    "inner", [plain, asynchronous, contextlib.contextmanager(plain), contextlib.asynccontextmanager(asynchronous)]
+)
+def test_a_generator_behind_another_decorator_is_refused(api: Api, recipe: str, inner: Any) -> None:
+    async def scenario(hf: Any) -> None:
+        guard = hf.lock("a") if recipe == "lock" else getattr(hf, recipe)("a", DAY_S)
+        with pytest.raises(Misuse, match="after its lock is released"):
+            await go(guard(functools.wraps(inner)(api.function(lambda: inner())))())  # noqa: PLW0108
+        assert await go(guard(api.function(lambda: 1))()) == 1
+
+    api.run(scenario)
+
+
+def test_a_generator_that_may_be_a_mere_result_gets_a_warning_but_no_record(hf: Any, caplog: Any) -> None:
+    assert list(hf.once_per("a", DAY_S).call(lambda: (number for number in (1, 2)))) == [1, 2]
+    assert not caplog.records
+    hf.lock("b")(lambda: iter(plain()))()
+    assert "after its lock is released" in caplog.text
+    with pytest.raises(Misuse, match="after its lock is released"):
+        hf.once_per("b", DAY_S).call(lambda: iter(plain()))

@@ -170,8 +170,8 @@ BUGS = {
         "mistakes", "promises: a refusal says", cell, "open_cell", "< claim_state.turnstile.capacity", "< 0"
     ),
     "a result that is no JSON leaves no record": Bug(
-        "mistakes", "promises: a key whose result", once.KeyRun, "finish", "await self._record(write)",
-        "wrong or await self._record(write)",
+        "mistakes", "promises: a key whose result", once.KeyRun, "finish", "await self._write()",
+        "wrong or await self._write()",
     ),
     "two live members have one name": Bug(
         "mistakes", "promises: a member that clashes", Membership, "check_name_is_free", "if not former", "if True"

@@ -30,7 +30,7 @@ SECTIONS = {
             ": LockSet* Leases* Claimant*",
             ": Strategy* Queue Adaptive Backoff Poll Spin work Both DistributedLock",
         ],
-        "Once": [": Once* OncePer* NoResult"],
+        "Once": [": Once* OncePer* current_run OnceRun* Serializer* NoResult KeyReused"],
         "Cells and fencing": [
             ": Cell* OpenCell*",
             ": Change",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Sequence
-from datetime import tzinfo
+from datetime import timedelta, tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
@@ -19,7 +19,8 @@ from ..core.locks import detaching
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
 from ..core.locks.options import CommonLockOptions, LockOptions, deadline
-from ..core.once import KeyRun, PeriodRun, check_marks, periods
+from ..core.once import KeyRules, check_marks, periods
+from ..core.once_results import Serializer, check_options
 from ..core.partitions import membership
 from ..engines import resolve, target_or_default
 from ..hooks import Hook
@@ -117,6 +118,9 @@ class Client(AsyncClientBase):
         keep_s: float = 86_400.0,
         *,
         at_most_once: bool = False,
+        same_arguments: bool | Sequence[str] = False,
+        serializer: Serializer | None = None,
+        transaction: Any = None,
         timeout_s: float | None = None,
         ttl_s: float | None = None,
     ) -> Once:
@@ -124,16 +128,21 @@ class Client(AsyncClientBase):
 
         The run holds the lock ``key``, for which a duplicate waits. If the run fails or its process dies, the duplicate
         runs, unless ``at_most_once`` is set.
+
+        With ``same_arguments``, which is True or a list of names, a duplicate whose arguments differ raises
+        `KeyReused`. A ``serializer`` replaces JSON. In the ``transaction`` of an SQLAlchemy session, and by default in
+        one of Django, the run is recorded and its lock released at the commit; with False, at once.
         """
         engine = self.capabilities
         check_marks(engine, keep_s)
+        check_options(same_arguments, serializer)
         spec = lock_options.mutex(engine, key, {"timeout_s": timeout_s, "ttl_s": lock_options.ttl_of(engine, ttl_s)})
-        return Once(self, spec, partial(KeyRun, keep_s=keep_s, at_most_once=at_most_once))
+        return Once(self, spec, KeyRules(keep_s, at_most_once, same_arguments, serializer, transaction))
 
     def once_per(
         self,
         name: str,
-        period_s: float,
+        period_s: float | timedelta,
         *,
         tz: str | tzinfo | None = None,
         slack_s: float | None = None,
@@ -145,13 +154,14 @@ class Client(AsyncClientBase):
 
         The run holds the lock ``name``, for which a duplicate waits, by default for one period. If the run fails or its
         process dies, the duplicate runs, unless ``at_most_once`` is set. Calls within ``slack_s`` are duplicates even
-        across a boundary: by default 30 seconds, or a quarter of the period.
+        across a boundary: by default 30 seconds, or a quarter of the period. A tick that is that much too early waits
+        for its period. `current_run` tells the function its period and its lease.
         """
         engine = self.capabilities
         rules = periods(engine, name, period_s, slack_s, tz, at_most_once)
-        options = {"timeout_s": period_s if timeout_s is None else timeout_s, "on_busy": "skip"}
+        options = {"timeout_s": rules.period_s if timeout_s is None else timeout_s, "on_busy": "skip"}
         spec = lock_options.mutex(engine, name, {**options, "ttl_s": lock_options.ttl_of(engine, ttl_s)})
-        return OncePer(self, spec, partial(PeriodRun, rules=rules))
+        return OncePer(self, spec, rules)
 
     def cell(self, name: str) -> Cell:
         """Return the cell called ``name``. A cell is a value on the engine that only the current holder of a lock can

@@ -1,43 +1,73 @@
 """Work that runs once, for the asyncio API."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
+import contextlib
 import functools
-import inspect
 import re
 from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import replace
 from typing import Any, ParamSpec, TypeVar
 
 from ..core import once as recipes
+from ..core.held_leases import Acquisition
 from ..core.locks import lease as leases
-from ..core.locks.names import call_namer, decorate_inside, is_method_object
+from ..core.locks.names import call_namer, check_result, decorate_inside, is_method_object
 from ..core.locks.options import LockSpec
-from ..core.once import Run
-from ..core.session import Session
+from ..core.once import KeyRules, KeyRun, OnceRun, PeriodRun, Periods, Run
 from ..errors import Misuse
 from .lifetime import AsyncClientBase
-from .lock import Lock, _Call  # pyright: ignore[reportPrivateUsage]
+from .lock import Lock, _Call
 from .tasks import check_function
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class _OnceBase:
-    def __init__(self, client: AsyncClientBase, spec: LockSpec, new_run: Callable[[Session, str], Run]) -> None:
-        self._client, self._spec, self._new_run = client, spec, new_run
+class _RunLock(Lock):
+    """The lock of one run, which may keep it beyond its block."""
 
-    async def _run(self, spec: LockSpec, function: Callable[[], Any]) -> Any:
-        session = self._client.session
-        run = self._new_run(session, spec.turnstile.name)
-        if not await run.is_done():
-            async with _Call(Lock(self._client, spec)) as lease:
+    __slots__ = ("_run",)
+
+    def __init__(self, client: AsyncClientBase, spec: LockSpec, run: Run) -> None:
+        self._client, self._spec, self._run = client, replace(spec, timeout_s=run.lock_timeout_s), run
+
+    async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
+        lock = Lock(self._client, self._spec)
+        if not self._run.keeps_lease:
+            return await lock._exit(entry, error)
+        entry.lease._stop_cancelling(None)  # asyncio only
+        self._run.handle = entry.held.end_block(entry, self._spec.turnstile.address)
+        return None
+
+
+class _OnceBase:
+    def __init__(self, client: AsyncClientBase, spec: LockSpec, rules: KeyRules | Periods) -> None:
+        self._client, self._spec, self._rules = client, spec, rules
+
+    async def _run(self, spec: LockSpec, function: functools.partial[Any]) -> Any:
+        session, name, rules = self._client.session, spec.turnstile.name, self._rules
+        run: Run
+        if isinstance(rules, Periods):
+            run = PeriodRun(session, name, spec.timeout_s, rules)
+        else:
+            run = KeyRun(session, name, spec.timeout_s, function, rules)
+        while not await run.is_done():
+            # A call that would wait for itself is refused. It would otherwise be skipped like a duplicate.
+            leases.strategy_for(session, spec, spec.timeout_s, in_block=True)
+            async with _Call(_RunLock(self._client, spec, run)) as lease:
                 if lease is not None and await run.begin(leases.claim_state_of(session, lease)):
-                    result = await function()
-                    if inspect.iscoroutine(result):
-                        result.close()
-                        raise Misuse(f"the function returned {result!r}, which has not run: run it inside the function")
-                    await run.finish(result)
+                    before = recipes.running.set(OnceRun(lease, run.period))
+                    try:
+                        result = await function()
+                    finally:
+                        with contextlib.suppress(ValueError):  # the garbage collector may be in another context
+                            recipes.running.reset(before)
+                    await run.finish(check_result(function.func, result, is_recorded=True))
+            if lease is not None or not await run.waits_on():
+                break
         return run.result
 
     async def _call(self, function: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -50,7 +80,8 @@ class _OnceBase:
         if is_method_object(function):
             return decorate_inside(self._decorate, function)
         function = check_function(function)
-        namer = call_namer(self._spec.turnstile.name, function)
+        namer = call_namer(self._spec.turnstile.name, function, drops_calls=True)
+        recipes.note_user(self._client, type(self), self._spec.turnstile.name, function)
 
         @functools.wraps(function)
         async def once(*args: Any, **kwargs: Any) -> Any:
@@ -64,10 +95,10 @@ class Once(_OnceBase):
     """Work that runs once for a key. Made by `Client.once`."""
 
     async def call(self, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call ``function`` unless the key has a result, and return the result: JSON of up to 4,096 bytes.
+        """Call ``function`` unless the key has a result, and return the result, of up to 4,096 bytes as stored.
 
-        Raises `NoResult` if the key has had its run but has no result, and `OutcomeUnknown` if the function has run but
-        that could not be recorded.
+        Raises `NoResult` if the key has had its run but has no result, and `KeyReused` if it had other arguments. If
+        the function has run but that is not recorded, raises `LeaseLost`, or `OutcomeUnknown` if it may be.
         """
         result: R = await self._call(function, *args, **kwargs)
         return result

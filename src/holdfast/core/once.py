@@ -9,20 +9,36 @@ from __future__ import annotations
 import contextlib
 import json
 import math
-from collections.abc import Callable, Coroutine
+import re
+from collections.abc import Callable, Coroutine, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import UTC, datetime, tzinfo
-from typing import Any
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
+from .._util.messages import get_logger
 from ..contract import Capabilities
-from ..errors import HoldfastError, Misuse, NoResult, OutcomeUnknown, Unavailable, Unsupported, other_layout, shown
+from ..errors import (
+    HoldfastError,
+    LeaseLost,
+    Misuse,
+    NoResult,
+    OutcomeUnknown,
+    Unavailable,
+    Unsupported,
+    other_layout,
+    shown,
+)
 from ..model import ClaimView, State, Turnstile, check_name
 from . import cell as cells
-from .claim_state import ClaimState
+from . import once_results as results
+from .claim_state import ClaimState, lost_message
 from .locks import detaching
 from .locks import lease as leases
-from .locks.options import MAX_PAYLOAD, check_ttl
+from .locks.options import MAX_PAYLOAD, check_ttl, deadline
 from .session import CLEANUP_S, Session
+from .transactions import transaction_of
 
 CELL = "once:"
 MARK = "once"
@@ -34,16 +50,62 @@ MONDAY_S = 3 * 86_400
 """Periods count from the Monday before 1970, so that weeks begin on Mondays."""
 SLACK_S = 30.0
 LAYOUT = 1
+DEADLOCK_S = 60.0
+"""How long a transaction that holds keys waits for another by default. Two may want each other's."""
+
+
+log = get_logger("holdfast.once")
+
+
+class OnceRun(NamedTuple):
+    """The run of `Client.once` or `Client.once_per`, as `current_run` returns it."""
+
+    lease: Any
+    """The `Lease` that keeps duplicates out. Fence the work's writes with it."""
+    period: datetime | None
+    """When the period began that this run is for, however late it is. None for a key."""
+
+
+running: ContextVar[OnceRun] = ContextVar("holdfast.running")
+
+
+def current_run() -> OnceRun:
+    """Return the innermost run of `Client.once` or `Client.once_per` around this code. Raises `Misuse` if none is."""
+    if (found := running.get(None)) is None:
+        raise Misuse("current_run() works only inside a function that once() or once_per() runs")
+    return found
+
+
+_users = WeakKeyDictionary[object, dict[tuple[type, str], str]]()
+
+
+def note_user(client: object, recipe: type, name: str, function: Any) -> None:
+    """Warn if two functions are decorated with one name. That may be meant, as for two ways to do the same work."""
+    title = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
+    first = _users.setdefault(client, {}).setdefault((recipe, re.sub(r"\{[^}]*\}", "{}", name)), title)
+    if first != title:
+        log.warning(
+            "%s and %s share the name %r, so a run of one skips the other: give each its own", first, title, name
+        )
 
 
 class Run:
     """One call, which may be a duplicate."""
 
     _lease: ClaimState
+    period: datetime | None = None
+    keeps_lease = False
+    """Whether the run will release its lease itself, when its transaction ends."""
+    handle: object = None
+    """The `Lease` meanwhile, since one that is collected is released."""
 
-    def __init__(self, session: Session, name: str) -> None:
-        self._session, self._name = session, name
+    def __init__(self, session: Session, name: str, timeout_s: float | None) -> None:
+        self._session, self._name, self.lock_timeout_s = session, name, timeout_s
         self.result: Any = None
+
+    async def waits_on(self) -> bool:
+        """Pause after the lock was taken, and return whether to try again."""
+        return False
 
     async def is_done(self) -> bool:
         """Return whether the work is recorded. Without the lock, only True is reliable."""
@@ -101,6 +163,13 @@ class Periods:
     def _number(self, at: float) -> int:
         return math.floor(self._local_s(at) / self.period_s)
 
+    def start_of(self, number: int, near: float) -> float:
+        """Return when a period begins. ``near`` is a time in it or beside it."""
+        guess = near + number * self.period_s - self._local_s(near)
+        # Daylight saving time may change in between, and may skip the moment at which the period should begin.
+        again = guess + number * self.period_s - self._local_s(guess)
+        return round(min((at for at in (guess, again) if self._number(at + 0.001) >= number), default=guess), 3)
+
     def due(self, at: float, last: dict[str, Any] | None) -> int | None:
         """Return the number of the period for which a call at ``at`` runs, or None. ``last`` is the record."""
         number = self._number(at)
@@ -111,17 +180,25 @@ class Periods:
         done = last["number"] if last["period_s"] == self.period_s else self._number(last["at"])
         if number > done:
             return number
-        # A whole period after the last tick, this is the next one, although it comes just before the boundary.
+        # A whole period after the last tick, this is the next one, which has come just before its period.
         is_next = self._local_s(at) - self._local_s(last["at"]) >= self.period_s - self.slack_s
         return done + 1 if is_next and self._number(at + self.slack_s) > done else None
 
 
 def periods(
-    engine: Capabilities, name: str, period_s: float, slack_s: float | None, tz: str | tzinfo | None, at_most_once: bool
+    engine: Capabilities,
+    name: str,
+    period_s: float | timedelta,
+    slack_s: float | None,
+    tz: str | tzinfo | None,
+    at_most_once: bool,
 ) -> Periods:
     cells.check_cell(engine, CELL + check_name(name))
+    period_s = period_s.total_seconds() if isinstance(period_s, timedelta) else period_s
     if type(period_s) not in (int, float) or not 0.01 <= period_s <= 366 * 86_400:
-        raise Misuse(f"the period must be a number of seconds from 0.01 to a year, not {shown(period_s)}")
+        raise Misuse(
+            f"the period must be a timedelta or a number of seconds, from 0.01 to a year, not {shown(period_s)}"
+        )
     slack_s = min(SLACK_S, period_s / 4) if slack_s is None else slack_s
     if type(slack_s) not in (int, float) or not 0 <= slack_s <= period_s / 2:
         raise Misuse(f"the slack must be from 0 seconds to half of the period, not {shown(slack_s)}")
@@ -141,14 +218,17 @@ class PeriodRun(Run):
     """A call that belongs to the period in which it was made, however long it waits for the lock."""
 
     _opening: cells.CellOpening
+    _has_waited = False
 
-    def __init__(self, session: Session, name: str, rules: Periods) -> None:
-        super().__init__(session, name)
+    def __init__(self, session: Session, name: str, timeout_s: float | None, rules: Periods) -> None:
+        # With `at_most_once`, a duplicate looks at the record between tries. In the queue it would wait for the run.
+        super().__init__(session, name, None if rules.at_most_once else timeout_s)
+        self._until, self._pause_s = deadline(session.runtime, timeout_s), PAUSE_S / 10
         self._cell, self._rules, self._at = check_name(CELL + name), rules, session.runtime.wall()
         self._number: int | None = None
         self.last_run = ""
 
-    def _is_due(self, stored: bytes | None) -> bool:
+    async def _is_due(self, stored: bytes | None) -> bool:
         last: dict[str, Any] | None = None
         if stored:
             try:
@@ -164,15 +244,34 @@ class PeriodRun(Run):
                     f"{self._name!r} was last run in the future, by {self.last_run}: set the clock that is wrong, "
                     f"and if it was that machine's, call hf.cell({self._cell!r}).drop()"
                 )
-        self._number = self._rules.due(self._at, last)
-        return self._number is not None
+        self._number, runtime = self._rules.due(self._at, last), self._session.runtime
+        if self._number is None:
+            return False
+        start = self._rules.start_of(self._number, self._at)
+        self.period = datetime.fromtimestamp(start, UTC).astimezone(self._rules.zone)
+        # A timer that is early cannot be told from a loop that polls. So neither runs before its period.
+        early_s = start - max(self._at, runtime.wall())
+        if early_s > 0.001 and not self._has_waited:
+            if runtime.now() + early_s > self._until:
+                return False
+            await runtime.sleep(early_s)
+            self._has_waited = True
+        return True
+
+    async def waits_on(self) -> bool:
+        runtime = self._session.runtime
+        if (left_s := self._until - runtime.now()) <= 0 or not self._rules.at_most_once:
+            return False
+        self._pause_s = min(2 * self._pause_s, 10 * PAUSE_S)
+        await runtime.sleep(min(left_s, self._pause_s))
+        return True
 
     async def is_done(self) -> bool:
-        return not self._is_due((await cells.read(self._session, self._cell, ())).value)
+        return not await self._is_due((await cells.read(self._session, self._cell, ())).value)
 
     async def begin(self, lease: ClaimState) -> bool:
         self._lease, self._opening = lease, await cells.open_cell(self._session, self._cell, lease)
-        is_due = self._is_due(self._opening.value)
+        is_due = await self._is_due(self._opening.value)
         if is_due and self._rules.at_most_once:
             await self._write()
         return is_due
@@ -238,57 +337,107 @@ async def forget(session: Session, name: str) -> bool:
     return any([await remove_mark(session, prefix + name) for prefix in (BEGUN, DONE)])
 
 
-class KeyRun(Run):
-    """A call for one key. The mark's payload is the result in JSON, or empty if that could not be stored."""
+class KeyRules(NamedTuple):
+    """The options of `Client.once`."""
 
-    def __init__(self, session: Session, name: str, keep_s: float, at_most_once: bool) -> None:
-        super().__init__(session, name)
-        self._keep_s, self._at_most_once = keep_s, at_most_once
+    keep_s: float
+    at_most_once: bool
+    same_arguments: bool | Sequence[str]
+    serializer: results.Serializer | None
+    transaction: Any
+
+
+class KeyRun(Run):
+    """A call for one key. ``function`` has its arguments bound."""
+
+    def __init__(
+        self, session: Session, name: str, timeout_s: float | None, function: Callable[[], Any], rules: KeyRules
+    ) -> None:
         check_name(BEGUN + name)
+        self._rules, self._digest = rules, results.digest_of(rules.same_arguments, function)
+        self._transaction = transaction_of(rules.transaction, blocks=session.runtime.blocks)
+        self._payload = b""
+        if timeout_s is None and self._transaction is not None and self._transaction.waiters:
+            timeout_s = DEADLOCK_S
+        super().__init__(session, name, timeout_s)
+
+    def _read(self, payload: bytes) -> None:
+        self.result = results.decode(self._name, payload, self._digest, self._rules.serializer)
 
     async def is_done(self) -> bool:
-        found = await _find_mark(self._session, DONE + self._name)
-        if found is None:
+        earlier: KeyRun | None = self._transaction.waiters.get(self._key) if self._transaction else None
+        if earlier is not None and earlier.keeps_lease:
+            self._read(earlier._payload)
+        elif found := await _find_mark(self._session, DONE + self._name):
+            self._read(found.payload)
+        else:
             return False
-        if not found.payload:
-            raise NoResult(f"{self._name!r} has run on {found.owner}, but its result could not be stored")
-        self.result = json.loads(found.payload)
         return True
 
+    @property
+    def _key(self) -> tuple[Session, str]:
+        return self._session, self._name
+
     async def begin(self, lease: ClaimState) -> bool:
-        self._lease, session = lease, self._session
+        self._lease, session, rules = lease, self._session, self._rules
         if await self.is_done():
             return False
-        if self._at_most_once and not isinstance(await set_mark(session, BEGUN + self._name, self._keep_s), str):
+        if rules.at_most_once and not isinstance(await set_mark(session, BEGUN + self._name, rules.keep_s), str):
             raise NoResult(f"{self._name!r} was begun before and has not succeeded; forget() lets it run again")
         return True
 
     async def finish(self, result: Any) -> None:
-        session, wrong = self._session, ""
-        try:
-            payload = json.dumps(result, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "surrogatepass")
-            if len(payload) > MAX_PAYLOAD:
-                raise ValueError(f"it has {len(payload)}")
-        except (TypeError, ValueError, RecursionError) as error:
-            payload, wrong = b"", str(error)
-        mark = _new_mark(session, DONE + self._name, self._keep_s, payload)
+        self._payload, wrong = results.encode(result, self._digest, self._rules.serializer)
+        self._check_lease()
+        if self._transaction is None or (is_committed := self._transaction.add(self)):
+            await self._write()
+        elif is_committed is None:
+            self._transaction.waiters[self._key], self.keeps_lease = self, True
+        if wrong:
+            raise Misuse(
+                f"{self._name!r} has run and will not run again, but its result is no JSON of at most {MAX_PAYLOAD} "
+                f"bytes, nor does a serializer store it in as many ({wrong}): return something plain, such as an id"
+            )
+        self._read(self._payload)  # the first caller gets what duplicates get
+
+    def _check_lease(self) -> None:
+        if self._lease.ended or self._lease.is_over(self._session.runtime.now()):
+            raise LeaseLost(f"{self._name!r} has run, but is not recorded: {lost_message(self._lease, 'it expired')}")
+
+    async def _write(self) -> None:
+        """Set the record. One that is there stands, since duplicates may have got its result, and so does this call."""
+        session, name = self._session, DONE + self._name
+        mark = _new_mark(session, name, self._rules.keep_s, self._payload)
 
         async def write() -> None:
             nonlocal mark
             # Each attempt uses the same claim and none withdraws it, or one could take another's for the record.
             if mark.ended == "lost":
-                mark = _new_mark(session, DONE + self._name, self._keep_s, payload)
-            if mark.ended != "detached" and (await session.enter(mark, nowait=True)).state is State.ADMITTED:
-                session.mark_held(mark)
-                await detaching.let_go(session, mark)
+                mark = _new_mark(session, name, self._rules.keep_s, self._payload)
+            if mark.ended != "detached":
+                self._check_lease()
+                if (await session.enter(mark, nowait=True)).state is State.ADMITTED:
+                    session.mark_held(mark)
+                    await detaching.let_go(session, mark)
+                elif found := await _find_mark(session, name):  # an earlier runner's, whose request was delayed
+                    self._payload = found.payload
+                else:
+                    raise Unavailable("another record of the key has come and gone")
 
         try:
             await self._record(write)
         finally:
             session.detach(mark)
-        if wrong:
-            raise Misuse(
-                f"{self._name!r} has run and will not run again, but its result is no JSON of at most {MAX_PAYLOAD} "
-                f"bytes ({wrong}): return something plain, such as an id"
-            )
-        self.result = json.loads(payload)  # the first caller gets what duplicates get
+
+    async def commit(self) -> None:
+        try:
+            await self._write()
+            await self._session.release(self._lease)
+        except HoldfastError as error:  # which the caller would take for a failure of the commit
+            log.error("a transaction is committed, but its work may run again: %s", error)
+        finally:
+            self.abort()
+
+    def abort(self) -> None:
+        self.keeps_lease = False
+        self._session.renewer.release_unused(self._lease)

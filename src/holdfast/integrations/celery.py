@@ -16,7 +16,7 @@ from .._runtime.threads import drive
 from .._util import exits
 from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
-from ..core.locks.names import call_namer
+from ..core.locks.names import call_namer, check_result
 from ..core.locks.options import LockOptions
 from ..core.once import MARK, QUEUED, check_marks, remove_mark, set_mark
 from ..core.session import Session
@@ -110,7 +110,7 @@ def locked(
                 try:
                     with client.lock(called, **given) as lease:
                         began = True
-                        return _call_with_lease(lease, function, *args, **kwargs)
+                        return check_result(function, _call_with_lease(lease, function, *args, **kwargs))
                 except (AcquireTimeout, Unavailable, OutcomeUnknown) as reason:
                     is_busy = isinstance(reason, AcquireTimeout)
                     if began or on_busy == ("wait" if is_busy else "skip"):
@@ -206,7 +206,7 @@ def queued_once(client: Client, name: str, *, keep_s: float = 3600.0, base: Any 
 
     def apply_async(self: Any, args: Any = None, kwargs: Any = None, task_id: Any = None, **options: Any) -> Any:
         session, task_id = client.session, str(task_id or uuid.uuid4())
-        namer = call_namer(name, self.run)
+        namer = call_namer(name, self.run, drops_calls=True)
         key = name if namer is None else namer(*args or (), **kwargs or {})
         send = functools.partial(base.apply_async, self, args, kwargs, task_id)
         is_awaited = any(map(options.get, _AWAITED))

@@ -19,7 +19,7 @@ from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
 from ..core.locks.claimants import Claimant
 from ..core.locks.kept_lease import StickyUse
-from ..core.locks.names import call_namer, decorate_inside, is_method_object
+from ..core.locks.names import call_namer, check_result, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
 from ..core.session import Session
 from ..errors import AcquireTimeout, HoldfastError
@@ -182,7 +182,7 @@ class Lock(Acquired[Lease]):
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             lock = self if namer is None else type(self)(self._client, self._spec.named(namer(*args, **kwargs)))
             with _Call(lock) as lease:
-                return None if lease is None else function(*args, **kwargs)  # type: ignore[return-value]
+                return None if lease is None else check_result(function, function(*args, **kwargs))  # type: ignore[return-value]
 
         return locked
 

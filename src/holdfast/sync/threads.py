@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import inspect
 import threading
 from collections.abc import Callable
@@ -62,9 +61,6 @@ def check_function(function: Callable[P, R]) -> Callable[P, R]:
     """Check that a blocking (non-async) lock can decorate ``function``, and return the function to decorate.
 
     Raise `Misuse` for an async function or a generator, whose body would run after the lock is released.
-
-    A sync wrapper around an async function can be checked only when called. The returned function then raises `Misuse`
-    if the result is a coroutine.
     """
     title = getattr(function, "__qualname__", repr(function))
     if not callable(function):
@@ -81,18 +77,4 @@ def check_function(function: Callable[P, R]) -> Callable[P, R]:
             f"{title} is a generator, so a lock cannot decorate it: its body would run only after the lock "
             "has been released; acquire the lock with a `with` statement inside the generator instead"
         )
-    if not inspect.iscoroutinefunction(inspect.unwrap(function, stop=inspect.iscoroutinefunction)):
-        return function
-
-    @functools.wraps(function)
-    def checked(*args: P.args, **kwargs: P.kwargs) -> R:
-        result = function(*args, **kwargs)
-        if inspect.iscoroutine(result):
-            result.close()
-            raise Misuse(
-                f"{title} returned a coroutine, which would run after the lock is released: use an asyncio "
-                "lock from holdfast.aio, which is held while the coroutine runs"
-            )
-        return result
-
-    return checked
+    return function

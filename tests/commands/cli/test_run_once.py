@@ -30,6 +30,11 @@ def test_a_job_runs_until_it_has_succeeded(on: Commands) -> None:
     assert "skipped: job has had its run" in ends[-1].err
 
 
+def test_a_job_is_told_its_period(on: Commands) -> None:
+    end = on.run(*ONCE, "--tz", "Asia/Kolkata", "--", "sh", "-c", "echo $HOLDFAST_PERIOD")
+    assert end.out.endswith("T00:00:00+05:30\n")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_killed", "out"), [(False, ""), (True, "ran\n")])
 def test_a_duplicate_waits_and_runs_only_if_the_first_dies(on: Commands, is_killed: bool, out: str) -> None:

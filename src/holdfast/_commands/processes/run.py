@@ -12,7 +12,7 @@ from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ...core.locks.lease import claim_state_of
 from ...core.once import PeriodRun, Periods
-from ...errors import HoldfastError, LeaseLost, Misuse, Unsupported
+from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported
 from ...sync.lifetime import ClientBase
 from .cannot_start import CannotStart
 from .child import Child, Limits, shell_code
@@ -52,7 +52,7 @@ def run(
     if not 0 <= grace_s < math.inf:
         raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
-    once = None if once_per is None else PeriodRun(client.session, name, once_per)
+    once = None if once_per is None else PeriodRun(client.session, name, timeout_s, once_per)
 
     def skip(once: PeriodRun) -> int:
         tell(f"skipped: {name} has had its run in this period, by {once.last_run}")
@@ -64,12 +64,22 @@ def run(
     # Catch POSIX signals only from here on. Until now no lock is held.
     signals = _Signals()
     with SUPERVISOR.in_charge(client, is_single=True), handling(FORWARDED, signals.handle):
-        lease, token = lock.acquire(timeout_s)
+        while True:
+            try:
+                lease, token = lock.acquire(0 if once_per and once_per.at_most_once else timeout_s)
+                break
+            except AcquireTimeout:
+                if once is None or not drive(once.waits_on()):
+                    raise
+                if drive(once.is_done()):
+                    return skip(once)
         with lease:  # the end of this block raises LeaseLost if the lease was lost
             if once is not None and not drive(once.begin(claim_state_of(client.session, lease))):
                 return skip(once)
             signals.queue_for_child()
             environment = {**environment_for_command(), "HOLDFAST_TOKEN": str(token), "HOLDFAST_NAME": as_word(name)}
+            if once is not None and once.period is not None:
+                environment["HOLDFAST_PERIOD"] = once.period.isoformat()
             try:
                 child = SUPERVISOR.start(command, environment, Limits(lease, grace_s), inherited_files())
             except OSError as error:

@@ -10,15 +10,23 @@ import inspect
 import re
 import string
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from contextlib import AsyncContextDecorator, ContextDecorator
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Any, NamedTuple, TypeVar
 
 from ..._util.messages import get_logger
 from ...errors import Misuse
+
+R = TypeVar("R")
 
 log = get_logger("holdfast.lock")
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+>")
 """Matches the memory address in Python's default repr of an object, as in ``<Order object at 0x7f3a5c>``."""
+
+_LAZY = (CoroutineType, GeneratorType, AsyncGeneratorType, ContextDecorator, AsyncContextDecorator)
+
+_FORMATTER = string.Formatter()
 
 _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
@@ -65,20 +73,48 @@ def decorate_inside(decorator: Callable[..., Any], method: Any) -> Any:
     return type(method)(decorator(method.__func__))
 
 
-def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | None:
+def check_result(function: Callable[..., Any], result: R, *, is_recorded: bool = False) -> R:
+    """Return what ``function`` has returned under a lock. Raises `Misuse` if its body would run only afterwards.
+
+    Behind another decorator, only the result shows that. A function may also return a generator over what it has done,
+    so one that is not known to be its own body gets a warning, unless the call ``is_recorded`` as done.
+    """
+    if not isinstance(result, _LAZY):
+        return result
+    lazy: Any = getattr(result, "gen", result)  # what `contextmanager` has made
+    inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
+    if isinstance(lazy, CoroutineType):
+        is_own = inner is not function and inspect.iscoroutinefunction(inner)
+    else:
+        is_own = inspect.isgeneratorfunction(inner := inspect.unwrap(inner)) or inspect.isasyncgenfunction(inner)
+    if is_own or getattr(lazy, "__name__", "<genexpr>") != "<genexpr>":
+        message = f"the function returned {lazy!r}, which would run after its lock is released: run it inside"
+        message += " the function, and for async work use an asyncio lock from holdfast.aio"
+        if is_own or is_recorded:
+            getattr(lazy, "close", bool)()
+            raise Misuse(message)
+        log.warning("%s", message)
+    return result
+
+
+def call_namer(name: str, function: Callable[..., Any], *, drops_calls: bool = False) -> Callable[..., str] | None:
     """Return a function that fills in the lock name template ``name`` from the arguments of a call to ``function``.
 
     For example, ``invoice:{id}`` becomes ``invoice:7`` for a call with ``id=7``. Return None if the template has no
     placeholders. Raises `Misuse` if a placeholder is not a parameter of ``function``.
+
+    ``drops_calls`` says that calls with the same name count as one. A value of None or "" is refused then, unless its
+    placeholder has a conversion, such as ``{coupon!r}``.
     """
     try:
-        fields = [field for _, field, _, _ in string.Formatter().parse(name) if field is not None]
+        parsed = [(field, conversion) for _, field, _, conversion in _FORMATTER.parse(name) if field is not None]
     except ValueError as error:
         raise Misuse(f"the placeholders in the lock name {name!r} are not valid: {error}") from None
-    if not fields:
+    if not parsed:
         return None
-    roots = {re.split(r"[.[]", field, maxsplit=1)[0]: field for field in fields}
-    called = _function_with(set(roots), function)
+    roots = {re.split(r"[.[]", field, maxsplit=1)[0]: field for field, _ in parsed}
+    needed = [field for field, conversion in parsed if drops_calls and not conversion]
+    called = function_with(set(roots), function)
     for root, field in roots.items():
         if root not in called.signature.parameters and not (called.extra and root.isidentifier()):
             raise Misuse(
@@ -103,6 +139,12 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
                 f"the placeholders in the lock name {name!r} cannot be filled from the arguments of "
                 f"{_title(called)}: {error!r}"
             ) from error
+        for field in needed:
+            if (value := _FORMATTER.get_field(field, (), arguments)[0]) is None or format(value) in ("", "b''"):
+                raise Misuse(
+                    f"{_title(called)} was called with {value!r} for {{{field}}} in {name!r}, so all such calls would "
+                    f"count as one: give each a key, or write {{{field}!s}} if that is meant"
+                )
         if not has_warned and _ADDRESS.search(filled):
             has_warned = True
             log.warning(
@@ -119,7 +161,8 @@ def _title(called: CalledFunction) -> str:
     return f"{getattr(called.function, '__qualname__', repr(called.function))}{called.signature}"
 
 
-def _function_with(names: set[str], function: Callable[..., Any]) -> CalledFunction:
+def function_with(names: set[str] | None, function: Callable[..., Any]) -> CalledFunction:
+    """Return the outermost function behind decorators that has these parameters, or else the innermost."""
     args: tuple[Any, ...] = ()
     keywords: dict[str, Any] = {}
     is_wrapped = False
@@ -135,6 +178,6 @@ def _function_with(names: set[str], function: Callable[..., Any]) -> CalledFunct
             signature = inspect.signature(function, follow_wrapped=False)
             called = CalledFunction(function, signature, args, keywords, is_wrapped)
             inner = getattr(function, "__wrapped__", None)
-            if inner is None or called.has(names):
+            if inner is None or (names is not None and called.has(names)):
                 return called
             function, is_wrapped = inner, True

@@ -7,12 +7,9 @@ An ordinary lock is released at the end of its ``with`` block. With ``ATOMIC_REQ
 commit comes later than that release. The next holder of the lock could then read the data without the changes.
 """
 
-# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 from __future__ import annotations
 
-import weakref
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
+from typing import TYPE_CHECKING, Literal, Unpack, overload
 
 from ..._runtime.blocks import Block
 from ..._runtime.strands import Strand
@@ -21,15 +18,13 @@ from ...core.held_leases import Acquisition
 from ...core.locks import options as lock_options
 from ...core.locks.options import CommonLockOptions, LockOptions
 from ...core.session import Session
+from ...core.transactions import DjangoEnd, django_connections
 from ...errors import HoldfastError
 from ...sync import Lease
 from ...sync.lock import Lock
 
 if TYPE_CHECKING:
     from ...sync.lock import SkippingLock
-
-# Django has no type annotations
-_db: Any = import_module("django.db")
 
 log = get_logger("holdfast.django")
 
@@ -72,14 +67,10 @@ class LockUntilCommit(Lock):
 
     def _watch_transactions(self, entry: Acquisition) -> None:
         """Register the ``on_commit`` callbacks that tell when the transactions around the ``with`` block end."""
-        connections = _in_transaction()
+        connections = django_connections()
         hold = _Hold(self, entry, len(connections))
         for connection in connections:
-            end = _TransactionEnd(hold)
-            connection.on_commit(end)
-            # Django's `TestCase` never commits, and its tests may count the callbacks.
-            if not any(map(_is_of_test_case, connection.atomic_blocks)):
-                _Commit.of(connection).ends.add(end)
+            DjangoEnd(connection, hold)
 
     def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         hold = _hold_of(entry)
@@ -102,22 +93,6 @@ class LockUntilCommit(Lock):
             )
 
 
-def _in_transaction() -> list[Any]:
-    """Return the database connections of this thread that are in a transaction.
-
-    The transactions in which Django's `TestCase` runs each test do not count, because they are never committed.
-    """
-    return [
-        connection
-        for connection in _db.connections.all(initialized_only=True)
-        if connection.in_atomic_block and not all(map(_is_of_test_case, connection.atomic_blocks))
-    ]
-
-
-def _is_of_test_case(atomic_block: object) -> bool:
-    return getattr(atomic_block, "_from_testcase", False)
-
-
 class _Hold:
     """A countdown that keeps a lock held until ``count`` open Django transactions have ended.
 
@@ -130,61 +105,18 @@ class _Hold:
         self.in_block = True
         self._count = count
 
-    def end(self) -> None:
+    def end(self, is_committed: bool) -> None:
         """Count the end of a transaction. Release the lock after the last one, if its ``with`` block has ended."""
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
             self.lock.release_late(self.entry)
 
 
-class _TransactionEnd:
-    """A callback for Django's ``on_commit`` that also runs after a rollback.
-
-    Django has no rollback hook. However, it discards the ``on_commit`` callbacks when their transaction or savepoint is
-    rolled back. Python then deletes this object, and its ``__del__`` runs the callback.
-    """
-
-    def __init__(self, hold: _Hold) -> None:
-        self.hold: _Hold | None = hold
-
-    def __call__(self) -> None:
-        hold, self.hold = self.hold, None
-        if hold is not None:
-            hold.end()
-
-    __del__ = __call__
-
-
-class _Commit:
-    """A Django ``on_commit`` callback that releases the locks of a transaction.
-
-    It runs before all other callbacks, so they find the locks already released. This also ensures that no lock stays
-    held if one of them raises an error, which makes Django skip the rest.
-    """
-
-    def __init__(self) -> None:
-        self.ends: weakref.WeakSet[_TransactionEnd] = weakref.WeakSet()
-
-    @classmethod
-    def of(cls, connection: Any) -> _Commit:
-        """Return the callback of the current transaction, and register it if it is new."""
-        first = connection.run_on_commit[0][1]
-        if not isinstance(first, cls):
-            first = cls()
-            # The empty set of savepoints keeps Django from discarding the callback when one is rolled back.
-            connection.run_on_commit.insert(0, (set(), first, False))
-        return first
-
-    def __call__(self) -> None:
-        for end in list(self.ends):
-            end()
-
-
 def _hold_of(entry: Acquisition) -> _Hold | None:
     """Return the hold of a ``with`` block that began in a transaction which is still open, or None."""
-    for connection in _in_transaction():
+    for connection in django_connections():
         for _, function, *_ in reversed(connection.run_on_commit):
-            hold = function.hold if isinstance(function, _TransactionEnd) else None
-            if hold is not None and hold.entry is entry:
+            hold = function.hold if isinstance(function, DjangoEnd) else None
+            if isinstance(hold, _Hold) and hold.entry is entry:
                 return hold
     return None

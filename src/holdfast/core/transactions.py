@@ -1,0 +1,198 @@
+"""Tells when a transaction of Django or SQLAlchemy has ended, and how. Neither is imported unless the program has."""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from collections.abc import Coroutine, Hashable
+from typing import Any, Protocol
+
+from .._runtime.threads import drive
+from ..errors import Misuse, shown
+
+
+class Waiter(Protocol):
+    """What waits for a transaction. One of its methods is called, unless it is collected with its session."""
+
+    def commit(self) -> Coroutine[Any, Any, None]: ...
+
+    def abort(self) -> None:
+        """Must not block, since a finalizer may call it."""
+
+
+class Transaction(Protocol):
+    """The transaction that one call runs in."""
+
+    waiters: dict[Hashable, Any]
+    """What earlier calls have added for this transaction, also if that has been aborted with a savepoint."""
+
+    def add(self, waiter: Waiter) -> bool | None:
+        """Have ``waiter`` told of the end. If that came during the call, return whether it was a commit instead."""
+
+
+def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
+    """Return the transaction of an SQLAlchemy session, or for None that of Django, if this thread is in one."""
+    if given is None:
+        # Django's `TestCase` never commits, so nothing would ever be recorded.
+        connections = [one for one in django_connections() if not is_in_test_case(one)] if blocks else []
+        return _Django(connections) if connections else None
+    if given is False:
+        return None
+    session = given() if callable(given) and hasattr(given, "registry") else given  # a scoped session
+    if not hasattr(session if blocks else getattr(session, "sync_session", None), "get_nested_transaction") or (
+        blocks and hasattr(session, "sync_session")
+    ):
+        kind = "Session" if blocks else "AsyncSession"
+        raise Misuse(f"transaction must be an SQLAlchemy {kind}, False or None, not {shown(given)}")
+    return _SqlAlchemy(session if blocks else session.sync_session, blocks)
+
+
+# -- Django
+
+
+def django_connections() -> list[Any]:
+    """Return this thread's connections that are in a transaction other than that of a `TestCase`."""
+    db, conf = sys.modules.get("django.db"), sys.modules.get("django.conf")
+    if db is None or conf is None or sys.modules["django"].VERSION < (4, 2) or not conf.settings.configured:
+        return []
+    return [
+        connection
+        for connection in db.connections.all(initialized_only=True)
+        if connection.in_atomic_block and not all(map(_is_of_test_case, connection.atomic_blocks))
+    ]
+
+
+def is_in_test_case(connection: Any) -> bool:
+    return any(map(_is_of_test_case, connection.atomic_blocks))
+
+
+def _is_of_test_case(atomic_block: object) -> bool:
+    return getattr(atomic_block, "_from_testcase", False)
+
+
+class DjangoEnd:
+    """A callback for ``on_commit`` that calls ``hold.end(is_committed)``, also after a rollback.
+
+    Django has no hook for a rollback. But it drops the callbacks of a transaction or savepoint that is rolled back.
+    """
+
+    def __init__(self, connection: Any, hold: Any) -> None:
+        self.hold = hold
+        connection.on_commit(self)
+        if not is_in_test_case(connection):  # whose tests may count the callbacks
+            _Commit.of(connection).ends[self] = None
+
+    def __call__(self, is_committed: bool = True) -> None:
+        hold, self.hold = self.hold, None
+        if hold is not None:
+            hold.end(is_committed)
+
+    def __del__(self) -> None:
+        self(is_committed=False)
+
+
+class _Commit:
+    """The first ``on_commit`` callback of a transaction, which runs ours.
+
+    Django skips the callbacks after one that raises, and a dropped one looks like a rollback.
+    """
+
+    def __init__(self) -> None:
+        self.ends = weakref.WeakKeyDictionary[DjangoEnd, None]()
+        self.waiters: dict[Hashable, Any] = {}
+
+    @classmethod
+    def of(cls, connection: Any) -> _Commit:
+        if not connection.run_on_commit or not isinstance(connection.run_on_commit[0][1], cls):
+            # The empty set of savepoints keeps Django from dropping the callback when one is rolled back.
+            connection.run_on_commit.insert(0, (set[str](), cls(), False))
+        found: _Commit = connection.run_on_commit[0][1]
+        return found
+
+    def __call__(self) -> None:
+        for end in list(self.ends):
+            end()
+
+
+class _Django:
+    """The open transactions of a thread. All must commit."""
+
+    _waiter: Waiter
+
+    def __init__(self, connections: list[Any]) -> None:
+        self._connections, self._open = connections, len(connections)
+        self.waiters = _Commit.of(connections[0]).waiters
+
+    def add(self, waiter: Waiter) -> None:
+        self._waiter = waiter
+        for connection in self._connections:
+            DjangoEnd(connection, self)
+
+    def end(self, is_committed: bool) -> None:
+        was_open, self._open = self._open, self._open - 1 if is_committed else 0
+        if is_committed and was_open == 1:
+            drive(self._waiter.commit())
+        elif not is_committed and was_open > 0:
+            self._waiter.abort()
+
+
+# -- SQLAlchemy
+
+
+class _SessionEnds:
+    """Follows the transactions of one session. Its listeners stay, since none can be removed while it runs."""
+
+    def __init__(self, session: Any, blocks: bool) -> None:
+        self.waiters: dict[Hashable, Any] = {}
+        self.commits = self.rollbacks = 0
+        self.inside: dict[Waiter, list[Any]] = {}  # each waiter's savepoints and transaction
+        self._blocks, self._has_committed = blocks, False
+        listen = sys.modules["sqlalchemy.event"].listen
+        listen(session, "after_commit", self._note_commit)
+        listen(session, "after_transaction_end", self._on_end)
+
+    def _note_commit(self, _: object) -> None:
+        self._has_committed = True  # for a savepoint too. The event that follows says which has ended
+
+    def _on_end(self, _: object, ended: Any) -> None:
+        is_committed, self._has_committed = self._has_committed, False
+        if not is_committed:
+            self._abort(ended)
+        if ended.parent is None:
+            self.commits += is_committed
+            self.rollbacks += not is_committed
+            self.waiters.clear()
+            try:
+                for waiter in list(self.inside):
+                    del self.inside[waiter]
+                    (drive if self._blocks else sys.modules["sqlalchemy.util"].await_only)(waiter.commit())
+            finally:
+                self._abort(None)  # those that an interruption has left
+
+    def _abort(self, ended: object) -> None:
+        for waiter, levels in list(self.inside.items()):
+            if ended is None or ended in levels:
+                del self.inside[waiter]
+                waiter.abort()
+
+
+class _SqlAlchemy:
+    """The transaction of a session. A commit during the call counts, whatever the call begins afterwards."""
+
+    def __init__(self, session: Any, blocks: bool) -> None:
+        if (ends := session.info.get(_SessionEnds)) is None:
+            ends = session.info[_SessionEnds] = _SessionEnds(session, blocks)
+        self._session, self._ends, self.waiters = session, ends, ends.waiters
+        self._commits, self._rollbacks = ends.commits, ends.rollbacks
+
+    def add(self, waiter: Waiter) -> bool | None:
+        level = self._session.get_nested_transaction() or self._session.get_transaction()
+        if self._ends.commits > self._commits:
+            return True
+        if level is None:
+            return bool(self._ends.rollbacks == self._rollbacks)
+        levels = self._ends.inside[waiter] = list[Any]()
+        while level is not None:
+            levels.append(level)
+            level = level.parent
+        return None

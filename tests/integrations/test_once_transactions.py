@@ -1,0 +1,207 @@
+"""In a transaction of Django or SQLAlchemy, a key is recorded only if that commits."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import itertools
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from django.db import transaction
+from django.test import TestCase
+from sqlalchemy import create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+import holdfast
+from holdfast import AcquireTimeout, Misuse, testing
+from holdfast.core import once as recipes
+from tests.support.django_live import clients
+
+pytestmark = pytest.mark.live
+
+
+class Failed(Exception):
+    """Rolls a transaction back."""
+
+
+class Shop:
+    """Runs keys, whose results count the runs, in the transactions of one library."""
+
+    def __init__(self, hf: Any, session: Session | None) -> None:
+        self.hf, self.session, self.runs = hf, session, itertools.count(1)
+
+    def book(self, key: str = "a") -> int:
+        return self.hf.once(key, transaction=self.session).call(next, self.runs)
+
+    def atomic(self) -> Any:
+        if self.session is None:
+            return transaction.atomic()
+        return self.session.begin_nested() if self.session.in_transaction() else self.session.begin()
+
+    @contextlib.contextmanager
+    def rolled_back(self) -> Iterator[None]:
+        with contextlib.suppress(Failed), self.atomic():
+            yield
+            raise Failed
+
+    def duplicate(self, key: str = "a") -> object:
+        """Return what another caller gets at once."""
+        try:
+            return self.hf.once(key, transaction=False, timeout_s=0).call(lambda: "ran")
+        except AcquireTimeout:
+            return "waits"
+
+
+@pytest.fixture
+def hf() -> Iterator[Any]:
+    with clients({"URL": "memory://once"}), testing.client(patience_s=0.05) as hf:
+        yield hf
+
+
+@pytest.fixture
+def session() -> Iterator[Session]:
+    engine = create_engine("sqlite://")
+    with Session(engine) as session:
+        yield session
+    engine.dispose()
+
+
+@pytest.fixture(params=["django", "sqlalchemy"])
+def shop(request: pytest.FixtureRequest, hf: Any, session: Session) -> Shop:
+    return Shop(hf, session if request.param == "sqlalchemy" else None)
+
+
+def test_duplicates_wait_for_the_commit_and_then_get_the_result(shop: Shop) -> None:
+    with shop.atomic():
+        with shop.atomic():
+            assert shop.book() == 1
+        assert (shop.book(), shop.duplicate()) == (1, "waits")
+    assert (shop.duplicate(), shop.hf.lock("a").holders()) == (1, [])
+
+
+def test_a_key_runs_again_after_a_rollback(shop: Shop) -> None:
+    with shop.rolled_back(), shop.atomic():
+        assert shop.book() == 1
+    with shop.atomic():
+        assert shop.book() == 2
+    assert shop.duplicate() == 2
+
+
+def test_a_savepoint_that_is_rolled_back_undoes_only_its_own_keys(shop: Shop) -> None:
+    with shop.atomic():
+        shop.book("before")
+        with shop.rolled_back(), shop.atomic():
+            assert (shop.book("inside"), shop.book("again")) == (2, 3)
+        assert shop.book("again") == 4
+    assert (shop.duplicate("before"), shop.book("inside"), shop.duplicate("again")) == (1, 5, 4)
+
+
+def test_outside_a_transaction_a_key_is_recorded_at_once(shop: Shop) -> None:
+    assert shop.book() == shop.duplicate() == 1
+
+
+def test_a_commit_is_no_failure_although_its_record_is(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    with shop.atomic():
+        shop.book()
+        shop.hf.engine.unavailable(op="enter")
+    assert "its work may run again" in caplog.text
+
+
+def test_a_transaction_that_holds_a_key_does_not_wait_for_ever(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recipes, "DEADLOCK_S", 0.0)
+    url = f"memory://deadlock-{type(shop.session).__name__}"
+    with holdfast.connect(url) as shop.hf, holdfast.connect(url) as other, other.lock("b"), shop.atomic():
+        shop.book("a")
+        with pytest.raises(AcquireTimeout):
+            shop.book("b")
+
+
+def test_work_that_no_rollback_undoes_can_be_recorded_at_once(hf: Any) -> None:
+    shop = Shop(hf, None)
+    with shop.rolled_back():
+        hf.once("a", transaction=False).call(lambda: "sent")
+    assert shop.duplicate() == "sent"
+
+
+def test_a_callback_of_django_that_raises_does_not_cost_the_record(hf: Any) -> None:
+    shop = Shop(hf, None)
+    with contextlib.suppress(ZeroDivisionError), transaction.atomic():
+        transaction.on_commit(lambda: 1 / 0)
+        shop.book()
+    assert shop.duplicate() == 1
+
+
+@pytest.mark.parametrize("fails", ["default", "other", ""])
+def test_all_databases_of_django_must_commit(hf: Any, fails: str) -> None:
+    shop = Shop(hf, None)
+    with transaction.atomic(), transaction.atomic("other"):
+        shop.book()
+        if fails:
+            transaction.set_rollback(True, fails)
+    assert hf.once("a").call(lambda: "ran") == ("ran" if fails else 1)
+
+
+def test_the_transaction_of_a_test_case_of_django_does_not_count(hf: Any) -> None:
+    shop, atomics = Shop(hf, None), TestCase._enter_atomics()
+    try:
+        with transaction.atomic():
+            shop.book()
+        assert shop.duplicate() == 1
+    finally:
+        TestCase._rollback_atomics(atomics)
+
+
+@pytest.mark.parametrize(
+    ("steps", "result"), [("commit", 1), ("rollback commit", 1), ("commit read", 1), ("rollback", "ran")]
+)
+def test_work_that_ends_the_transaction_itself_is_recorded_if_it_commits(
+    hf: Any, session: Session, steps: str, result: object
+) -> None:
+    def work() -> int:
+        for step in steps.split():
+            session.execute(text("SELECT 1"))
+            getattr(session, step, int)()
+        return 1
+
+    hf.once("a", transaction=session).call(work)
+    assert Shop(hf, session).duplicate() == result
+
+
+@pytest.mark.parametrize("end", ["closed", "dropped"])
+def test_a_session_that_ends_without_a_commit_frees_its_keys(hf: Any, end: str) -> None:
+    sessions = scoped_session(sessionmaker())
+    sessions.begin()
+    assert hf.once("a", transaction=sessions).call(lambda: 1) == 1
+    (sessions.remove if end == "closed" else sessions.registry.clear)()
+    gc.collect()
+    assert hf.once("a").call(lambda: 2) == 2
+
+
+def test_an_asyncio_session_records_at_its_commit() -> None:
+    async def main() -> list[int]:
+        engine, runs, results = create_async_engine("sqlite+aiosqlite://"), itertools.count(1), []
+        async with holdfast.aio.connect("memory://async-once") as hf, AsyncSession(engine) as session:
+
+            async def work() -> int:
+                await session.execute(text("SELECT 1"))
+                return next(runs)
+
+            for end in session.rollback, session.commit, session.commit:
+                results.append(await hf.once("a", transaction=session).call(work))
+                await end()
+            with pytest.raises(Misuse, match="must be an SQLAlchemy AsyncSession"):
+                await hf.once("a", transaction=session.sync_session).call(work)
+        await engine.dispose()
+        return results
+
+    assert asyncio.run(main()) == [1, 2, 2]
+
+
+@pytest.mark.parametrize("wrong", [True, "default", sessionmaker(), AsyncSession()], ids=lambda _: "")
+def test_anything_else_is_refused_as_a_transaction(hf: Any, wrong: object) -> None:
+    with pytest.raises(Misuse, match="must be an SQLAlchemy Session"):
+        hf.once("a", transaction=wrong).call(pytest.fail)
