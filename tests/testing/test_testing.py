@@ -19,6 +19,7 @@ from holdfast import AcquireTimeout, Adaptive, Backoff, LeaseLost, Misuse, Poll,
 from holdfast.hooks import Event
 from holdfast.testing.tasks import AsyncFakeClient
 from holdfast.testing.threads import FakeClient
+from tests.support.apis import Api, go
 
 
 @pytest.fixture
@@ -331,3 +332,19 @@ def test_a_thread_that_waits_for_an_event_does_not_hold_up_the_clock() -> None:
         assert hf.other().lock("x").try_acquire() is None
         go_on.set()
         worker.join()
+
+
+def test_a_lease_is_lost_by_its_name_or_address(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        first, second = [await go(hf.lock(name).acquire()) for name in ("invoice:7", "report")]
+        with pytest.raises(Misuse, match=r"no lease named 'invoice'; it holds \['lock:invoice:7', 'lock:report'\]"):
+            hf.lose("invoice")
+        hf.lose("invoice:7")
+        assert (first.state, second.state) == ("LOST", "HELD")
+        assert await go(hf.other().lock("invoice:7").try_acquire())
+        with pytest.raises(Misuse, match="no lease named"):
+            hf.lose("invoice:7")
+        hf.lose("lock:report")
+        assert second.state == "LOST"
+
+    api.run(scenario)

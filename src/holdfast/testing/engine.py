@@ -7,7 +7,9 @@ from contextlib import AbstractContextManager
 from typing import Any, Literal, TypeVar, cast, get_args
 
 from ..contract import Request
+from ..core.claim_state import HOLDING, ClaimState
 from ..core.locks.lease import LeaseBase
+from ..core.session import Session
 from ..engines.memory import AsyncMemoryLink, MemoryEngine, MemoryLink
 from ..errors import Misuse, OutcomeUnknown, Unavailable
 
@@ -87,7 +89,20 @@ class ScriptedEngine(MemoryEngine):
 
 def take_away(lease: LeaseBase) -> None:
     """Make ``lease`` LOST, as if its holder had been evicted. The next waiter is admitted."""
-    session, claim_state = lease._session, lease._held_claim_state()  # pyright: ignore[reportPrivateUsage]
+    _evict(lease._session, lease._held_claim_state())  # pyright: ignore[reportPrivateUsage]
+
+
+def take_away_named(session: Session, name: str) -> None:
+    """Make each lease LOST that ``session`` holds under this name or address. Raises `Misuse` if there is none."""
+    held = [one for one in list(session.claim_states.values()) if one.phase in HOLDING]
+    if not (named := [one for one in held if name in (one.turnstile.name, one.turnstile.address)]):
+        addresses = sorted(one.turnstile.address for one in held)
+        raise Misuse(f"this client holds no lease named {name!r}; it holds {addresses}")
+    for claim_state in named:
+        _evict(session, claim_state)
+
+
+def _evict(session: Session, claim_state: ClaimState) -> None:
     leave = session.engine.leave(claim_state.turnstile, claim_state.claim.id, True)
     MemoryLink(cast(ScriptedEngine, session.engine)).call(leave, 1.0)
     session.renewer.lose(claim_state, "the test took it away")

@@ -17,7 +17,7 @@ from ..errors import Misuse
 from ..hooks import Hook
 from ..model import NEVER_S, Signal
 from ..sync import whoami
-from .engine import ScriptedEngine, make_losable, take_away
+from .engine import ScriptedEngine, make_losable, take_away, take_away_named
 
 T = TypeVar("T")
 
@@ -212,12 +212,16 @@ class AsyncFakeClient(aio.Client):
         self._others.append(AsyncFakeClient(self.engine, self.clock, self._patience_s, self._hooks))
         return self._others[-1]
 
-    def lose(self, lease: LeaseBase) -> None:
+    def lose(self, lease: LeaseBase | str) -> None:
         """Simulate the loss of a lock: the holder of ``lease`` loses it, as if evicted by the server.
 
-        ``lease.lose()`` does the same, but type checkers reject that call. Use this method in type-checked tests.
+        A name, or an address such as ``lock:report``, stands for all leases that this client holds on it. Raises
+        `Misuse` if there are none. ``lease.lose()`` works too, but type checkers do not know that method.
         """
-        take_away(lease)
+        if isinstance(lease, str):
+            take_away_named(self.session, lease)
+        else:
+            take_away(lease)
 
     async def aclose(self) -> None:
         for other in self._others:

@@ -23,7 +23,7 @@ from ..errors import Misuse
 from ..hooks import Hook
 from ..model import NEVER_S, Signal
 from .blocked import BlockedThreads
-from .engine import ScriptedEngine, make_losable, take_away
+from .engine import ScriptedEngine, make_losable, take_away, take_away_named
 
 T = TypeVar("T")
 
@@ -333,12 +333,16 @@ class FakeClient(sync.Client):
         self._others.append(FakeClient(self.engine, self.clock, self._patience_s, self._hooks))
         return self._others[-1]
 
-    def lose(self, lease: LeaseBase) -> None:
+    def lose(self, lease: LeaseBase | str) -> None:
         """Simulate the loss of a lock: the holder of ``lease`` loses it, as if evicted by the server.
 
-        ``lease.lose()`` does the same. But that method is added at run time, so type checkers do not know it.
+        A name, or an address such as ``lock:report``, stands for all leases that this client holds on it. Raises
+        `Misuse` if there are none. ``lease.lose()`` works too, but type checkers do not know that method.
         """
-        take_away(lease)
+        if isinstance(lease, str):
+            take_away_named(self.session, lease)
+        else:
+            take_away(lease)
 
     def close(self) -> None:
         for other in self._others:
