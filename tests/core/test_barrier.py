@@ -184,3 +184,26 @@ def test_wrong_arguments_are_refused(api: Api) -> None:
             await go(hf.barrier("x", 1).wait(-1))
 
     api.run(scenario)
+
+
+def test_a_drop_waits_until_a_slow_party_has_learned_of_its_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(hf: Any) -> None:
+        slow = await arrive(other := hf.other(), 2)
+        stall = Stall(monkeypatch, "read", other)
+        assert await hf.barrier("b", 2).wait() == 1
+        dropping = asyncio.create_task(hf.barrier("b", 2).drop())
+        await hf.clock.advance(30)
+        stall.ends.set()
+        await hf.clock.advance(1)
+        assert (slow.result(), dropping.result()) == (1, True)
+        assert not await hf.barrier("b", 2).drop()
+        assert (await hf.cell("rounds:b").read()).version == 0
+
+    Api("aio").run(scenario)
+
+
+@on_tasks
+async def test_a_party_whose_round_is_not_full_waits_on_through_a_drop(hf: Any) -> None:
+    waiting = await arrive(hf.other(), 2)
+    await hf.barrier("b", 2).drop()
+    assert [await hf.barrier("b", 2).wait(), await waiting] == [1, 1]

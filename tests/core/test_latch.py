@@ -60,3 +60,51 @@ def test_a_count_whose_reply_was_lost_is_not_repeated_in_the_next_round(monkeypa
         assert await latch.remaining() == 1
 
     Api("aio").run(scenario)
+
+
+def test_each_waiter_returns_although_the_first_drops_the_latch() -> None:
+    async def wait_and_drop(hf: Any) -> None:
+        await hf.latch("l", 1).wait()
+        await hf.latch("l", 1).drop()
+
+    async def scenario(hf: Any) -> None:
+        waits = [asyncio.create_task(wait_and_drop(hf.other())) for _ in range(3)]
+        await hf.clock.advance(0)
+        await hf.latch("l", 1).count_down("a")
+        await hf.clock.advance(2)
+        assert [wait.result() for wait in waits] == [None] * 3
+        assert not await hf.latch("l", 1).drop()
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.parametrize("has_opened", [False, True])
+def test_a_waiter_whose_latch_was_dropped_is_told_even_if_the_name_is_used_again(has_opened: bool) -> None:
+    async def scenario(hf: Any) -> None:
+        slow, latch = hf.other(), hf.latch("l", 1)
+        waiting = asyncio.create_task(slow.latch("l", 1).wait())
+        await hf.clock.advance(0)
+        slow.session.watchers.clear()  # it hears nothing until its next poll
+        if has_opened:
+            await latch.count_down("a")
+        await asyncio.gather(latch.drop(), hf.clock.advance(2))
+        later = asyncio.create_task(latch.wait())
+        await hf.clock.advance(10)
+        with pytest.raises(Misuse, match="dropped during this wait"):
+            waiting.result()
+        await latch.count_down("a")
+        await later
+
+    Api("aio").run(scenario)
+
+
+def test_a_waiter_that_cannot_write_waits_all_the_same() -> None:
+    async def scenario(hf: Any) -> None:
+        with hf.engine.unavailable(op="enter"):
+            waiting = asyncio.create_task(hf.other().latch("l", 1).wait())
+            await hf.clock.advance(60)
+        await hf.latch("l", 1).count_down("a")
+        await hf.clock.advance(60)
+        waiting.result()
+
+    Api("aio").run(scenario)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..core import latch
+from ..core import barrier, latch
 from ..core.barrier import Arrival, BarrierRules
 from .lease import Lease
 from .lifetime import AsyncClientBase
@@ -27,8 +27,11 @@ class Barrier:
         return await Arrival(self._client.session, self._rules, party).wait(timeout_s)
 
     async def drop(self) -> bool:
-        """Delete the record of the rounds, once nobody uses the barrier any more. Return whether it existed."""
-        return await self._rules.record.drop(self._client.session)
+        """Delete the record of the rounds, and return whether there were any.
+
+        Waits until the parties of past rounds have noticed that they passed; for a dead one, until its lease ends.
+        """
+        return await barrier.drop(self._client.session, self._rules)
 
 
 class Latch:
@@ -47,7 +50,7 @@ class Latch:
         return await latch.count_down(self._client.session, self._rules, party)
 
     async def wait(self, timeout_s: float | None = None) -> None:
-        """Wait until the latch opens. Raises `AcquireTimeout` after ``timeout_s`` seconds."""
+        """Wait until the latch opens. Raises `AcquireTimeout` after ``timeout_s`` seconds, `Misuse` after `drop`."""
         await latch.wait(self._client.session, self._rules, timeout_s)
 
     async def remaining(self) -> int:
@@ -59,8 +62,11 @@ class Latch:
         await latch.reset(self._client.session, self._rules)
 
     async def drop(self) -> bool:
-        """Delete the latch, once nobody uses it any more. Return whether it existed."""
-        return await self._rules.record.drop(self._client.session)
+        """Delete the latch, and return whether it existed. If it has opened, its waiters first get a second to return.
+
+        A `wait` that is still running then raises `Misuse`. A later one waits for a new latch of this name.
+        """
+        return await latch.drop(self._client.session, self._rules)
 
 
 class WorkerId(Lease):

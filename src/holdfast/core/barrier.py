@@ -45,6 +45,20 @@ def _id_of(claim: ClaimView) -> str:
     return claim.payload.decode().partition(" ")[0]
 
 
+async def drop(session: Session, rules: BarrierRules) -> bool:
+    """Delete the record once each party that has passed has read it there and left, or has lost its lease."""
+
+    async def delete(record: Record) -> Record:
+        while record["passed"].keys() & map(_id_of, (await session.call(session.engine.look(rules.turnstile))).claims):
+            await session.runtime.sleep(OPENING_S)
+            session.refuse_closed()
+        await rules.record.drop(session)
+        return {}
+
+    # An update holds the record's lock, so no further round opens meanwhile.
+    return bool((await rules.record.update(session, delete))["round"])
+
+
 class Arrival:
     """One party's wait for one round. It keeps its id when it has to join the queue again."""
 

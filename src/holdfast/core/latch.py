@@ -1,15 +1,17 @@
 """Latches. A record has the parties that have counted down, so a count outlives its process and is made only once.
 
-The record also counts the openings and resets, which tell a slow caller that its round is over.
+The record also counts the openings and resets, which tell a slow caller that its round is over. Its field
+"awaited" is a random mark that the first waiter sets: when that is gone, the latch was dropped.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from ..contract import Capabilities
-from ..errors import AcquireTimeout, Misuse
+from ..errors import AcquireTimeout, HoldfastError, Misuse
 from ..model import NEVER_S, Turnstile, check_name
 from .cell import check_cell
 from .groups.watch import Watch
@@ -19,6 +21,9 @@ from .session import Session
 
 POLL_S = 0.5
 """How often a waiter looks on an engine that announces no changes."""
+
+LINGER_S = 1.0
+"""How long waiters get to see that a latch has opened, before it is dropped."""
 
 
 class LatchRules(NamedTuple):
@@ -40,7 +45,7 @@ class LatchRules(NamedTuple):
 def rules(engine: Capabilities, name: str, parties: int, ttl_s: float | None) -> LatchRules:
     """Validate the settings of a latch, and return them."""
     lock = Turnstile("latch", check_cell(engine, name), 1, announces=engine.groups)
-    record = GuardedRecord(lock, ttl_of(engine, ttl_s), {"done": "", "opened": 0, "resets": 0})
+    record = GuardedRecord(lock, ttl_of(engine, ttl_s), {"done": "", "opened": 0, "resets": 0, "awaited": ""})
     return LatchRules(record, check_count("parties", parties, min(10_000, engine.max_value_bytes // 14)))
 
 
@@ -75,14 +80,36 @@ async def remaining(session: Session, rules: LatchRules) -> int:
     return rules.left(await rules.record.read(session))
 
 
+async def drop(session: Session, rules: LatchRules) -> bool:
+    record = await rules.record.read(session)
+    if record["awaited"] and record["opened"]:
+        await session.runtime.sleep(LINGER_S)
+    return await rules.record.drop(session)
+
+
 async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> None:
-    """Wait until the latch is open, or has been since this call began."""
+    """Wait until the latch is open, or has been since this call began. Raises `Misuse` if it is dropped."""
     until, lock = deadline(session.runtime, timeout_s), rules.record.lock
     first = await rules.record.read(session)
+    mark = first["awaited"]
+
+    async def marked(record: Record) -> Record:
+        return {} if record["awaited"] else {"awaited": short_id(session.new_id())}
 
     async def look() -> tuple[int, float]:
+        nonlocal mark
         record = await rules.record.read(session)
-        return 0 if record["opened"] > first["opened"] else rules.left(record), NEVER_S if lock.announces else POLL_S
+        if not (mark or record["awaited"]) and rules.left(record) and (now := session.runtime.now()) < until:
+            with contextlib.suppress(HoldfastError):  # the lock is taken, or this client may only read
+                record = await rules.record.update(session, marked, now)
+        mark = mark or record["awaited"]
+        left = 0 if record["opened"] > first["opened"] else rules.left(record)
+        if left and record["awaited"] != mark:
+            raise Misuse(
+                f"{lock.address} was dropped during this wait, or the engine lost it, so it may or may not have "
+                "opened: call drop() only after all waiters have returned"
+            )
+        return left, NEVER_S if lock.announces else POLL_S
 
     left, watch = rules.left(first), Watch(session, lock, look)
     try:

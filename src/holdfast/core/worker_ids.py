@@ -20,6 +20,12 @@ FIRST_LOOKS = 8
 
 RETRY_S = 1.0
 
+REST_S = 1.0
+"""How long a new holder leaves its number unused, so that its clock passes the last time that the former one used.
+
+The new holder waits, and not the former one, because that may have been killed or evicted.
+"""
+
 
 async def acquire(
     session: Session,
@@ -29,7 +35,7 @@ async def acquire(
     ttl_s: float | None,
     timeout_s: float | None,
 ) -> L:
-    """Return a lease on the smallest free number below ``count``."""
+    """Return a lease on the smallest free number below ``count``, `REST_S` after it was acquired."""
     runtime, engine = session.runtime, session.engine
     check_name(f"{check_name(name)}/{check_count('count', count, 65_536) - 1}")
     ttl_s, until = ttl_of(engine.capabilities, ttl_s), deadline(runtime, timeout_s)
@@ -45,7 +51,11 @@ async def acquire(
                     claim_state = session.new_claim_state(lock, 1, ttl_s)
                     lease = new_lease(session, claim_state)
                     if await leases.try_acquire(session, claim_state):
-                        return leases.hand_out(lease)
+                        await _rest(session, claim_state)
+                        if lease.is_held:
+                            return leases.hand_out(lease)
+                        end, why = count, f"a worker id of {name!r} was lost before its first use: try again"
+                        break
                     if session.renewer.doubt_s(claim_state):  # all other numbers would be refused too
                         end, why = count, f"the engine may have forgotten some worker ids of {name!r}: wait longer"
                         break
@@ -53,3 +63,12 @@ async def acquire(
         if runtime.now() >= until:
             raise AcquireTimeout(why)
         await runtime.sleep(max(0.0, min(until - runtime.now(), RETRY_S * (0.5 + runtime.random()))))
+
+
+async def _rest(session: Session, claim_state: ClaimState) -> None:
+    try:
+        await leases.wait_lost(session, claim_state, REST_S)
+        session.refuse_closed()
+    except BaseException as error:
+        await session.undo_after(claim_state, error)
+        raise

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from .._runtime.threads import drive
-from ..core import latch
+from ..core import barrier, latch
 from ..core.barrier import Arrival, BarrierRules
 from .lease import Lease
 from .lifetime import ClientBase
@@ -29,8 +29,11 @@ class Barrier:
         return drive(Arrival(self._client.session, self._rules, party).wait(timeout_s))
 
     def drop(self) -> bool:
-        """Delete the record of the rounds, once nobody uses the barrier any more. Return whether it existed."""
-        return drive(self._rules.record.drop(self._client.session))
+        """Delete the record of the rounds, and return whether there were any.
+
+        Waits until the parties of past rounds have noticed that they passed; for a dead one, until its lease ends.
+        """
+        return drive(barrier.drop(self._client.session, self._rules))
 
 
 class Latch:
@@ -49,7 +52,7 @@ class Latch:
         return drive(latch.count_down(self._client.session, self._rules, party))
 
     def wait(self, timeout_s: float | None = None) -> None:
-        """Wait until the latch opens. Raises `AcquireTimeout` after ``timeout_s`` seconds."""
+        """Wait until the latch opens. Raises `AcquireTimeout` after ``timeout_s`` seconds, `Misuse` after `drop`."""
         drive(latch.wait(self._client.session, self._rules, timeout_s))
 
     def remaining(self) -> int:
@@ -61,8 +64,11 @@ class Latch:
         drive(latch.reset(self._client.session, self._rules))
 
     def drop(self) -> bool:
-        """Delete the latch, once nobody uses it any more. Return whether it existed."""
-        return drive(self._rules.record.drop(self._client.session))
+        """Delete the latch, and return whether it existed. If it has opened, its waiters first get a second to return.
+
+        A `wait` that is still running then raises `Misuse`. A later one waits for a new latch of this name.
+        """
+        return drive(latch.drop(self._client.session, self._rules))
 
 
 class WorkerId(Lease):
