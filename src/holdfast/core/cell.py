@@ -10,9 +10,13 @@ from collections.abc import Sequence
 
 from ..contract import Capabilities, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, Unsupported
-from ..model import NEVER_S, CellReply, CellSnapshot, Change, Fence, check_name
+from ..model import NEVER_S, CellReply, CellSnapshot, Change, Fence, Turnstile, check_name
 from .claim_state import ClaimState, lost_message
+from .groups.watch import Watch
 from .session import Session
+
+POLL_S = 0.25
+"""How often a watch reads its cell. No engine announces a write."""
 
 
 class CellOpening:
@@ -144,6 +148,21 @@ async def read(
 ) -> CellSnapshot:
     """Read a cell without a lock: the entries ``keys`` (None for all), and the value if ``with_value``."""
     return await session.call(session.engine.read(cell, keys, with_value), give_up_at)
+
+
+def watch(session: Session, cell: str) -> Watch[CellSnapshot]:
+    """Return a watch of a cell's value and entries."""
+    last: CellSnapshot | None = None
+
+    async def look() -> tuple[CellSnapshot, float]:
+        nonlocal last
+        # The version cannot tell a change: it also rises when the cell is opened, and starts again after a drop.
+        found = await read(session, cell, None)
+        if last is None or (found.value, found.entries) != (last.value, last.entries):
+            last = found
+        return last, POLL_S
+
+    return Watch(session, Turnstile("cell", cell, 1), look)
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:

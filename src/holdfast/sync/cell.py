@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from .._runtime.threads import drive
 from .._util.pickling import StaysInProcess
@@ -15,6 +15,7 @@ from ..model import CellSnapshot, Change
 from .lease import Lease
 from .lifetime import ClientBase
 from .threads import new_lock
+from .watch import follow
 
 
 class Cell:
@@ -55,6 +56,16 @@ class Cell:
         """
         session = self._client.session
         return drive(cells.read(session, self._name, keys, with_value, deadline(session.runtime, timeout_s)))
+
+    def watch(self, timeout_s: float | None = None) -> Iterator[CellSnapshot]:
+        """Yield this cell as `read` returns it, and again each time its value or entries change.
+
+        It reads the whole cell four times a second, so quick changes may be skipped, but the latest is always yielded.
+        The iterator ends after ``timeout_s`` seconds without a change; by default it never ends. It waits through
+        outages of the engine, but raises `Unavailable` if it times out during one.
+        """
+        session = self._client.session
+        return follow(session, cells.watch(session, self._name), timeout_s)
 
     def drop(self) -> bool:
         """Delete this cell with all its entries. Return whether it existed.
