@@ -160,6 +160,28 @@ def test_what_ignores_sigterm_is_killed_before_the_next_leads(fleet: Fleet, scri
         assert not is_running(started)
 
 
+def test_a_cmd_that_stops_its_children_gets_sigterm_before_them(fleet: Fleet) -> None:
+    child = f"trap 'echo child stops >> log; exit' TERM; echo start >> log; {SERVE}"
+    # The child answers after CMD's SIGTERM, which it could not do if it had got one too.
+    child = child.replace("sleep 0.02", "sleep 0.02; [ -e ask ] && rm ask && echo child works >> log")
+    finish = "touch ask; until grep -q child log; do sleep 0.02; done; echo CMD stops >> log; exit"
+    script = f"trap '{finish}' TERM; sh -c \"{child}\" & {SERVE}"
+    leader = fleet.lead("first", "--stops-children", "--grace", "600", script=script)
+    fleet.until_started(1)
+    leader.terminate()
+    assert leader.wait(100) == 0
+    assert fleet.log() == ["start", "child works", "CMD stops", "child stops"]
+
+
+def test_a_cmd_that_fails_to_stop_its_children_is_killed_with_them(fleet: Fleet) -> None:
+    script = f"trap '' TERM; ({SERVE}) & echo start $! >> log; {SERVE}"
+    leader = fleet.lead("first", "--stops-children", "--grace", "0.2", script=script)
+    fleet.until_started(1)
+    leader.terminate()
+    assert leader.wait(100) == 0
+    eventually(lambda: not is_running(int(fleet.log()[0].split()[1])))
+
+
 # -- the lease
 
 

@@ -46,6 +46,11 @@ with --once the one of CMD.
 @ttl_option
 @grace_option
 @click.option(
+    "--stops-children",
+    is_flag=True,
+    help="CMD stops its own children, as a Celery worker does: send them SIGTERM only after CMD has ended.",
+)
+@click.option(
     "--on-unsure",
     type=click.Choice(["stop", "keep"]),
     help=(

@@ -17,6 +17,8 @@ class RestartPolicy:
     """After a failed renewal, "stop" stops the command at once, and "keep" ``grace_s`` before the lease ends."""
     grace_s: float = 10.0
     """How long the command may run on after SIGTERM. Then it gets SIGKILL."""
+    stops_children: bool = False
+    """Whether the command's other processes get SIGTERM only after it has ended."""
     ready_timeout_s: float | None = None
     """Restart the command if it does not report READY=1 within this time."""
     watchdog_s: float | None = None

@@ -24,7 +24,7 @@ class LeadershipTerm:
 
     def __init__(self, leadership: Leadership, policy: RestartPolicy, signals: SignalHandler, ttl_s: float) -> None:
         self.look_s = min(LOOK_S, ttl_s / 10)
-        self.limits = Limits(leadership, policy.grace_s, is_late_allowed=False)
+        self.limits = Limits(leadership, policy.grace_s, is_late_allowed=False, stops_children=policy.stops_children)
         self.request: HandOverRequest | None = None
 
         self._leadership = leadership

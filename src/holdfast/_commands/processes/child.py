@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import signal
 import subprocess
 import threading
 from typing import NamedTuple
@@ -27,12 +28,14 @@ EVICTED: set[ClaimState] = set()
 class Limits(NamedTuple):
     """A command's lease, and its time between SIGTERM and SIGKILL.
 
-    Unless ``is_late_allowed``, it gets no such time once the lease is lost or holdfast is killed.
+    Unless ``is_late_allowed``, it gets no such time once the lease is lost or holdfast is killed. With
+    ``stops_children``, its other processes get SIGTERM only after it has ended.
     """
 
     lease: Lease
     grace_s: float
     is_late_allowed: bool = True
+    stops_children: bool = False
 
     @property
     def claim_state(self) -> ClaimState:
@@ -80,6 +83,7 @@ class Child:
         self.family: Family | None = None  # set when its stop begins
         self.gone: threading.Event | None = None  # likewise
         self._short_since = math.inf
+        self._was_asked = False
 
     def has_ended(self) -> bool:
         """Return whether the command itself has ended. Its exit code stays for the thread that waits for it."""
@@ -122,6 +126,13 @@ class Child:
             return self.has_ended()
         kills = monotonic() >= min(self.kill_at, self.deadline)
         self.is_killed = self.is_killed or (kills and not self.has_ended())
+        if self.limits is not None and self.limits.stops_children and not kills and not self.has_ended():
+            self.family.find(table)  # some processes are known only by their parents, which are about to end
+            if not self._was_asked:
+                self._was_asked = True
+                self.send(signal.SIGTERM)
+                self.send(signal.SIGCONT)  # a suspended command cannot handle SIGTERM
+            return False
         # Without a table, a zombie that nobody collects looks like a running process for ever.
         return self.family.end(table, kills=kills) or (table is None and kills and self.has_ended())
 
