@@ -53,6 +53,7 @@ class HeldPartition(Generic[L]):
     phase: Literal["assigning", "owned", "leaving"] = "owned"
     # When it goes to its next owner, even if the application is still working on it.
     release_by: float = NEVER_S
+    is_in_stream: bool = False
 
 
 class PartitionCallbacks(Generic[L]):
@@ -84,6 +85,7 @@ class PartitionCallbacks(Generic[L]):
         """Tell the application to start or stop, according to ``held.phase``."""
         if self._stream is not None:
             kind: Literal["ASSIGNED", "REVOKED"] = "REVOKED" if held.phase == "leaving" else "ASSIGNED"
+            held.is_in_stream = True
             self._stream.append((held, PartitionEvent(kind, held.partition, held.lease)))
             self._stream_mailbox.post(Signal(model.NUDGE))
         elif (self._on_assigned if held.phase == "assigning" else self._on_revoked) is None:

@@ -186,9 +186,10 @@ class ShareBase(Generic[L]):
         """
         runtime, assigner = self._session.runtime, self._assigner
         if self._stream_began:
+            await self._hand_over()  # a partition that arrived just before the stream began is still "assigning"
             self._stream_began = False
             for held in self._held.values():
-                if held.phase == "owned":
+                if held.phase == "owned" and not held.is_in_stream:
                     held.phase = "assigning"
                     self._callbacks.notify(held)
         ended = [held for held in self._held.values() if held.claim_state.ended]
