@@ -45,11 +45,11 @@ def test_workers_number_themselves_meet_twice_and_count_down(
         hf.latch("l", 3).wait(WAIT_S)
         assert list(rounds) == [[1, 2]] * 3
     assert engine in EXCLUSIVE or [hf.barrier("b", 3).drop() for _ in range(2)] == [True, False]
-    changes = hf.cell("latch:l").watch(WAIT_S)
-    assert next(changes).value
-    assert hf.latch("l", 3).drop()
-    assert next(changes).value is None
-    changes.close()
+    with holdfast.connect(url, patience_s=WAIT_S) as watcher:
+        changes = watcher.cell("latch:l").watch(WAIT_S)
+        assert next(changes).value
+        assert hf.latch("l", 3).drop()
+        assert next(changes).value is None
 
 
 def test_a_killed_worker_leaves_its_count_and_frees_its_number(url: str) -> None:
