@@ -4,7 +4,7 @@ It runs a group of worker processes, called members. They elect a leader, or div
 partitions of work among themselves.
 
 There are four measurements. `elections` times the change of leader, and `sharing` times the reassignment of partitions.
-`sale` runs an example shop while its workers are killed. `storm` runs a fault-injection test.
+`sale` runs a flash sale while its workers are killed. `storm` runs a fault-injection test.
 
 Each member runs the program in `process`, and records what it owns in a file. The module `member` implements members
 with holdfast, and `peers` implements them with kazoo and tooz.

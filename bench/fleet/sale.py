@@ -1,17 +1,13 @@
-"""Benchmark examples/flash_sale.py, a simulated shop that gets more orders than it has stock.
+"""Benchmark `sale_buckets`, a simulated shop that gets more orders than it has stock.
 
 One of the shop's worker processes is killed every second. The benchmark counts orders and errors.
 """
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
 from typing import NamedTuple
 
-sys.path.append(str(Path(__file__).parents[2] / "examples"))
-
-import flash_sale
+from . import sale_buckets
 
 ORDERS, WORKERS, AT_ONCE, KILL_EVERY_S = 200_000, 10, 20, 1.0
 
@@ -28,7 +24,7 @@ class Sale(NamedTuple):
 
 
 def measure(url: str, orders: int = ORDERS, workers: int = WORKERS) -> Sale:
-    """Run the example shop in examples/flash_sale.py with stock for only 80% of the orders, and return the results."""
+    """Run the sale with stock for only 80% of the orders, and return the results."""
     stock = orders * 4 // 5
-    found = flash_sale.run(url, orders, stock, workers, AT_ONCE, KILL_EVERY_S)
+    found = sale_buckets.run(url, orders, stock, workers, AT_ONCE, KILL_EVERY_S)
     return Sale(found["orders"], found["served"], stock, found["kills"], found["seconds"], found["wrong"])

@@ -89,6 +89,8 @@ class Fleet:
         self.serving.remove(process)
         process.signal(number)
         await until(f"{process.name} has ended", lambda: not process.os.is_alive())
+        if number == signal.SIGTERM and process.os.exitcode:
+            raise RuntimeError(f"{process.name} has not stopped cleanly:\n{process.log.read_text()[-3000:]}")
 
     def close(self) -> None:
         for process in self.all.values():

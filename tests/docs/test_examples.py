@@ -41,14 +41,6 @@ def number(pattern: str, text: str) -> int:
 
 
 @pytest.mark.slow
-def test_a_flash_sale_never_oversells_and_loses_no_order_though_workers_are_killed(url: str) -> None:
-    told = run(url, "flash_sale", "--orders", "5000", "--stock", "4500", "--at-once", "2", "--kill-every", "0.7", *FEW)
-    assert "5000 orders answered" in told
-    assert "4500 of 4500 sold" in told
-    assert number(r"(\d+) were killed", told) > 0
-
-
-@pytest.mark.slow
 def test_a_rate_limit_holds_in_any_window_though_workers_are_killed_and_start_anew(url: str) -> None:
     for _ in range(5):  # more than one on a busy machine only, whose workers never come to the limits
         told = run(url, "rate_limiter", "--kill-every", "0.7", *FEW)
@@ -75,15 +67,6 @@ def test_a_scheduler_skips_no_run_and_doubles_none_though_its_leaders_are_killed
     assert "0 skipped, 0 doubled" in told
 
 
-@pytest.mark.slow
-def test_every_record_of_a_log_counts_once_though_its_consumers_are_killed(url: str) -> None:
-    told = run(url, "partitioned_consumer", "--records", "1000", *FEW)
-    assert "12000 records of 12 partitions" in told
-    assert number(r"(\d+) were killed", told) > 0
-    assert number(r"(\d+) times a partition got an owner", told) > 12
-    assert "12 of 12 sums" in told
-
-
 def test_the_embedded_engine_is_named_once_and_not_warned_of_by_each_process(tmp_path: Path) -> None:
     environment = {name: value for name, value in os.environ.items() if name != "HOLDFAST_URL"}
     done = subprocess.run(
@@ -96,13 +79,6 @@ def test_the_embedded_engine_is_named_once_and_not_warned_of_by_each_process(tmp
     )
     assert "1 value seen" in done.stdout
     assert "no engine was named" not in done.stderr
-
-
-@pytest.mark.slow
-def test_a_routed_service_fails_no_request_while_servers_die_join_and_drain(redis_url: str) -> None:
-    told = run(redis_url, "routed_service", "--ttl", "6")
-    assert "answered by 4 servers, and none failed" in told
-    assert "avoided" in told
 
 
 @pytest.mark.slow

@@ -5,9 +5,6 @@ cell, whose value is the stock and whose entries are the orders served; both cha
 the bucket's lock, and the cell refuses whoever was paused past its lease. Who does not know what became of its orders
 (it was killed, a reply was lost) asks again: those that were served stand there. Stocks only fall, so an order that
 once went on from an empty bucket to the next will do so again, and is not served twice.
-
-    python examples/flash_sale.py                                           # on the embedded engine; or on yours:
-    python examples/flash_sale.py --engine redis://localhost --orders 100000 --stock 90000 --kill-every 1
 """
 
 from __future__ import annotations
@@ -15,6 +12,7 @@ from __future__ import annotations
 import os
 import random
 import secrets
+import sys
 import tempfile
 import time
 import zlib
@@ -23,10 +21,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import harness
-
 import holdfast
 from holdfast import Client
+
+sys.path.append(str(Path(__file__).parents[2] / "examples"))
+
+import harness
 
 BUCKETS = 4
 
@@ -123,13 +123,3 @@ def run(
         for bucket in sale.shares:
             hf.cell(bucket).drop()
     return {"orders": len(answers), "served": sum(answers.values()), "kills": kills, "seconds": seconds, "wrong": wrong}
-
-
-if __name__ == "__main__":
-    given = harness.options(__doc__, orders=50_000, stock=40_000, workers=4, at_once=10, kill_every=1.0, kills=1000)
-    found = run(given.engine, given.orders, given.stock, given.workers, given.at_once, given.kill_every, given.kills)
-    per_s = found["orders"] / found["seconds"]
-    print(f"{found['orders']} orders answered in {found['seconds']:.1f} s, {per_s:.0f} per second")
-    print(f"{given.workers} workers died between selling and telling, {found['kills']} were killed")
-    print(f"{found['served']} of {given.stock} sold;", "; ".join(found["wrong"]) or "none too many, and no order lost")
-    raise SystemExit(bool(found["wrong"]))
