@@ -34,7 +34,7 @@ from holdfast.lab.servers.postgres import PostgresServer
 HERE, BEGAN = Path(__file__).parent, time.monotonic()
 SCARCE, PLENTY = 0, 1  # the crowd leaves these two items to the faults
 SUPPLY = {SCARCE: 3, PLENTY: 1000, 2: 2, 3: 5, 4: 10, 5: 30, 6: 100, 7: 1000}
-LINES = {"fence": r"^ *await fence.row\(.*\n", "once": r"^ *@self\.hf\.once\(.*\n"}
+LINES = {"fence": r"^ *await fence\.row\(.*\n", "once": r"^ *@self\.hf\.once\(.*\n"}
 
 
 def source(without: str | None) -> str:

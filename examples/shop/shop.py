@@ -100,7 +100,7 @@ class Shop:
     async def ship(self, item: int, lease: holdfast.aio.PartitionLease) -> None:
         """Give an item's stock to its oldest paid orders. Raises `StaleToken` if a later owner has taken over."""
         async with self.db.connection() as db, db.transaction(), db.cursor() as cursor:
-            await fence_row(cursor, "items", {"id": item}, lease)  # what we read next, no earlier owner can change
+            await fence.row(cursor, "items", {"id": item}, lease)  # what we read next, no earlier owner can change
             await cursor.execute("SELECT stock FROM items WHERE id = %s", [item])
             [(stock,)] = await cursor.fetchall()
             await cursor.execute(
@@ -113,7 +113,7 @@ class Shop:
         day = await self.ask("POST", f"{CARRIER}/quotes", json={"orders": served}) if served else None
 
         async with self.db.connection() as db, db.transaction(), db.cursor() as cursor:
-            await fence_row(cursor, "items", {"id": item}, lease)
+            await fence.row(cursor, "items", {"id": item}, lease)
             await cursor.execute("UPDATE items SET stock = %s WHERE id = %s", [stock - len(served), item])
             await cursor.execute(
                 "UPDATE orders SET state = 'shipped', delivery = %s WHERE key = ANY(%s)", [day, served]
@@ -186,12 +186,6 @@ class Shop:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self.stopping.set)
         log.info("ready")
         await self.stopping.wait()
-
-
-async def fence_row(cursor, table, key, lease):
-    await cursor.execute(*fence.sql(table, key, lease))
-    if not cursor.rowcount:
-        raise holdfast.StaleToken(f"token {lease.token} is too old for {key} of {table}")
 
 
 @web.middleware
