@@ -282,3 +282,5 @@ if __name__ == "__main__":
             sys.exit(not asyncio.run(main(given.without, given.customers, Path(folder))))
     except NotInstalled as missing:
         parser.error(str(missing))
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        parser.exit(2, "interrupted before the audit\n")
