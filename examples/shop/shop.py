@@ -89,6 +89,7 @@ class Shop:
 
     async def worker(self) -> None:
         async def ship_all() -> None:
+            # A partition can pass on in the middle of a step. The fence makes that overlap harmless.
             for (item,) in await self.sql("SELECT DISTINCT item FROM orders WHERE state = 'paid'"):
                 if (lease := share.owned.get(item % PARTITIONS)) is not None:
                     await self.ship(item, lease)
