@@ -257,7 +257,7 @@ class Sqlite(Backend):
         machine = self._machine
         heal = _together([self._kill(inbox) for inbox in machine.processes])
         if forgets and machine.opened_in is not None:
-            # The first client after a boot deletes all claims, so the last token is all that can show the loss.
+            # The first client after a boot ends all leases, so the last token is all that can show the loss.
             del self._last_tokens[machine.random.randrange(len(self._last_tokens)) + 1 :]
             machine.db.execute("UPDATE meta SET last_token = ?", self._last_tokens[-1:])
         if machine.random.random() < 0.5:

@@ -52,7 +52,7 @@ EXCUSES: dict[str, Excuse] = {
     "deadlines": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.ONE_PRIMARY, A.DISKS_KEPT)),
     "zombies": Excuse((A.ONE_PRIMARY,)),
     "rate": Excuse(RECORDS, during=True),
-    "once: twice": Excuse(RECORDS, during=True),
+    "once: twice": Excuse((*EXCLUSION, A.NO_EVICTION), during=True),
     "rounds: short": Excuse((A.ONE_PRIMARY,)),  # the old primary still lists a party that has left on the new one
     "counts: missed": Excuse(EXCLUSION, during=True),
     "hand-over: the same": Excuse(EXCLUSION, during=True),

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import holdfast
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.sqlite import clock, database
 from holdfast.engines.sqlite.engine import SqliteEngine, default_path, default_scope, default_url
@@ -197,6 +198,32 @@ def test_a_reboot_frees_a_lease_that_was_taken_early_and_renewed_for_long(
         (request,) = engine.renew([(LOCK, Claim("before", 1, 60.0))])
         link.call(request, 5.0)
     assert enter_and_close(boot(monkeypatch, tmp_path, "another boot", 20.0), "after").state is State.ADMITTED
+
+
+@pytest.mark.parametrize("namespace", ["", "once", "7:once:\N{SNOWMAN} and more"])
+def test_the_records_of_once_outlive_reboots_and_end_when_their_time_has_certainly_passed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, namespace: str
+) -> None:
+    def call(boot_id: str, uptime_s: float, key: str) -> str:
+        url = f"sqlite:///{boot(monkeypatch, tmp_path, boot_id, uptime_s).path}"
+        with holdfast.connect(url, namespace=namespace) as hf:
+            return hf.once(key, keep_s=1000).call(lambda: f"{boot_id} at {uptime_s}")
+
+    def take_lock(boot_id: str, uptime_s: float) -> State:
+        engine = SqliteEngine(boot(monkeypatch, tmp_path, boot_id, uptime_s).path, namespace)
+        with contextlib.closing(engine.blocking_link()) as link:
+            return link.call(engine.enter(Turnstile("lock", "once:x", 1), Claim(boot_id, 1, 600.0), True), 5.0).state
+
+    call("first", 3000, "expired")
+    call("first", 5000, "paid")
+    assert take_lock("first", 5300) is State.ADMITTED
+    assert call("second", 20, "paid") == "first at 5000"
+    assert call("second", 20, "expired") == "second at 20"
+    assert take_lock("second", 100) is State.ADMITTED
+    assert call("third", 10, "paid") == "first at 5000"
+    assert call("third", 599, "paid") == "first at 5000"
+    assert call("third", 601, "paid") == "third at 601"
+    assert call("fourth", 999, "paid") == "third at 601"  # nothing in the file proves this reboot
 
 
 def test_a_detached_lease_runs_out_where_only_the_boot_id_differs(

@@ -1,7 +1,7 @@
 """A clock that all processes on this machine share, and an id that changes at every reboot.
 
 The SQLite engine stores the expiry times of leases as readings of this clock. The clock must therefore keep running
-while the machine is suspended. A reboot resets the clock, and so invalidates all stored times.
+while the machine is suspended. A reboot resets the clock: see `file.prepare_tables`.
 
 A container with its own time namespace has a different clock. Such containers are rare, and must not share a SQLite
 file with other containers.

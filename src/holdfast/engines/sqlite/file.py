@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ..._util.private_files import give_to_owner, make_file, make_folder
 from ...contract import LAYOUT
+from ...core.once import MARK
 from ...errors import Misuse, Unsupported, other_layout
 from . import clock
 from .liveness import LivenessChecks, clients
@@ -165,7 +166,7 @@ def open_file(path: Path) -> sqlite3.Connection:
 def prepare_tables(
     connection: sqlite3.Connection, path: Path, boot: str, now: Callable[[], float], is_in_use: Callable[[], bool]
 ) -> None:
-    """Create the tables if they are missing, and delete all claims if the machine has certainly restarted.
+    """Create the tables if they are missing, and end all leases if the machine has certainly restarted.
 
     ``is_in_use`` returns whether any client of the file is alive. Raises `Misuse` if the file has another layout.
     """
@@ -180,11 +181,24 @@ def prepare_tables(
         elif stored[0] != boot and not is_in_use():
             # Only a reboot sets the clock back. Otherwise detached claims may still be relied on, so they stay. None
             # has more than its TTL left, because the clock is past its last renewal.
-            later = "SELECT 1 FROM claim WHERE since > ?1 UNION ALL SELECT 1 FROM last_renewal WHERE at > ?1"
-            if connection.execute(later, (now(),)).fetchall():
-                for table in ("claim", "turnstile", "tombstone", "watch", "size", "last_renewal"):
-                    connection.execute(f"DELETE FROM {table}")
+            times = "SELECT max(at) FROM (SELECT since AS at FROM claim UNION ALL SELECT at FROM last_renewal)"
+            (last,) = connection.execute(times).fetchone()
+            if last is not None and last > now():
+                _end_leases(connection, last)
             connection.execute("UPDATE meta SET boot = ?", (boot,))
+
+
+def _end_leases(connection: sqlite3.Connection, last: float) -> None:
+    """Delete all claims but the records of `once`. ``last`` is the latest time that is known of the previous boot."""
+    # An address is LENGTH:NAMESPACE:KIND:NAME.
+    is_record = "instr(substr(address, instr(address, ':') + CAST(address AS INTEGER) + 2), ?) = 1"
+    connection.execute(f"DELETE FROM turnstile WHERE NOT ({is_record})", (f"{MARK}:",))
+    connection.execute("DELETE FROM claim WHERE turnstile NOT IN (SELECT address FROM turnstile)")
+    # The time between `last` and this boot does not count. Only the wall clock could tell it, and that is often wrong
+    # after a boot.
+    connection.execute("UPDATE claim SET since = since - ?1, ends = ends - ?1", (last,))
+    for table in ("tombstone", "watch", "size", "last_renewal"):
+        connection.execute(f"DELETE FROM {table}")
 
 
 @contextlib.contextmanager
