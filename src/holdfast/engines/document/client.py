@@ -7,6 +7,7 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from ...core.once import MARK
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import NEVER_S, ClaimStatus, Listed, Turnstile
 from ..common.queue_change import ClaimQueue, QueueChange
@@ -209,7 +210,7 @@ class DocumentClient:
             floor.gone = max(floor.gone, token)
 
     def _take_in(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
-        self._unused.note(key, known)
+        self._unused.note(key, known, is_left=turnstile.kind == MARK)
         self.observed.observe(turnstile, _queue_in(known), known.asked_at)
 
     def _catch_up(self, key: str, turnstile: Turnstile, used: Known[QueueState] | None) -> None:

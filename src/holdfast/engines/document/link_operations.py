@@ -34,6 +34,9 @@ WAIT_S = 30.0
 CLOSE_S = 1.0
 """How long a closing client spends on deleting queues."""
 
+HELP_STEPS = 8
+"""How many steps a release takes while a sweep is behind. A record of `once` and its lock need five on average."""
+
 
 class LinkOperations:
     """The operations of one link.
@@ -66,9 +69,11 @@ class LinkOperations:
         self._may_have_inbox |= self._environment.waits and request.op in ("enter", "renew")
         reply = yield from operation
         # A client that never waited has no background loop. Each release empties at most one queue, and deletes one.
-        if request.op == "leave" and client.observed.deliver is None and client.next_cleanup_at() <= self._clock():
-            with contextlib.suppress(HoldfastError):
-                yield from client.clear_away(until)
+        if request.op == "leave":
+            for _ in range(HELP_STEPS if client.sweeper.is_behind else client.observed.deliver is None):
+                if client.next_cleanup_at() <= self._clock() and until.left_s > 0:
+                    with contextlib.suppress(HoldfastError):
+                        yield from client.clear_away(until)
         return request.parse(reply)
 
     def watch(self, turnstile: Turnstile, timeout_s: float) -> Steps[None]:

@@ -1,14 +1,15 @@
-"""Deletes the queues that other clients have left behind: those of short or killed processes.
+"""Deletes the queues that clients have left behind: those of short or killed processes, and the records of `once`.
 
-A client that creates a queue later looks at others, in random order, until it has met a few that have to stay. So the
-clients that add documents remove more than they add, and a client that only reuses names pays nothing.
+A client that creates a queue later looks at others, page by page and in random order within a page, until it has met a
+few that have to stay. So the clients that add documents remove more than they add, and a client that only reuses names
+pays nothing.
 """
 
 from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 
 from ...model import NEVER_S
 from . import cleaning
@@ -24,7 +25,12 @@ SWEEP_S = 60.0
 """How long after it has created a queue a client sweeps, unless it closes before."""
 
 MISSES = 3
-"""How many queues that have to stay end a sweep."""
+"""How many queues that have to stay end a sweep. Each queue that is left to sweeps adds as many, so that they find one
+to delete for each new one while a quarter of all queues can go.
+"""
+
+MOST_OWED = 100
+"""With this many misses to go, a sweep is behind: it is due at once, and releases help with it."""
 
 FULL_LIST = 100
 """A list of this many keys may have more behind it."""
@@ -40,28 +46,54 @@ class Sweeper:
         self._random = random
         self._created = ""
         self._misses = 0
-        self._keys: list[str] | None = None
+        self._keys: Iterator[str] = iter(())
+        # The next sweep goes on after the last page of this one, or live queues could hide all that follow them.
+        self._after = ""
+        self._has_read_first_page = False
+
+    @property
+    def is_behind(self) -> bool:
+        return self._misses >= MOST_OWED
 
     def owe(self, key: str, *, is_left: bool = False) -> None:
         """Plan a sweep, because the queue ``key`` was created. If it ``is_left`` to others, the sweep gets longer."""
         self._created, self._misses = key, max(MISSES, self._misses + MISSES * is_left)
-        self.at = min(self.at, self._documents.timing.now() + SWEEP_S)
+        self.at = min(self.at, self._documents.timing.now() + SWEEP_S * (not self.is_behind))
 
     def step(self, until: Deadline, own: Container[str], rest_s: float) -> Steps[None]:
-        """List the queues, or look at one that is not among ``own``. An error ends the sweep."""
-        keys, self._keys, self.at = self._keys, None, NEVER_S
-        if keys is None:
-            found = set((yield from self._documents.ask(until, "list", self._prefix, "")))
-            if len(found) >= FULL_LIST:
-                found.update((yield from self._documents.ask(until, "list", self._prefix, self._created)))
-            keys = [key for key in sorted(found) if key not in own]
-            keys.sort(key=lambda _: self._random())
-        elif not (yield from self.delete(keys.pop(), until, rest_s)):
-            self._misses -= 1
-        if keys and self._misses > 0:
-            self._keys, self.at = keys, self._documents.timing.now()
-        else:
-            self._misses = 0
+        """List a page, or look at one queue that is not among ``own``. An error ends the sweep.
+
+        Several threads may take steps at once, so that the sweep keeps up with what they create.
+        """
+        goes_on = False
+        try:
+            if (key := next(self._keys, None)) is not None:
+                if not (yield from self.delete(key, until, rest_s)):
+                    self._misses -= 1
+            elif self._has_read_first_page and not self._after:
+                return
+            else:
+                self.at = NEVER_S
+                found = yield from self._next_page(until)
+                self._keys = iter(sorted((key for key in found if key not in own), key=lambda _: self._random()))
+            goes_on = self._misses > 0
+        finally:
+            if goes_on:
+                self.at = self._documents.timing.now()
+            else:
+                self.at, self._misses, self._keys, self._has_read_first_page = NEVER_S, 0, iter(()), False
+
+    def _next_page(self, until: Deadline) -> Steps[list[str]]:
+        ask, is_first = functools.partial(self._documents.ask, until, "list", self._prefix), not self._after
+        found: list[str] = list((yield from ask(self._after)))
+        self._after = found[-1] if len(found) >= FULL_LIST else ""
+        self._has_read_first_page |= is_first
+        if is_first and self._after:
+            # A short process gets no further, so it also looks among the names that begin like its own. If those are
+            # numbered, the oldest come first.
+            words = self._created.removeprefix(self._prefix).split("-")
+            found += yield from ask(self._prefix + "-".join(words[: 1 + int(self._random() * len(words))]))
+        return sorted(set(found))
 
     def delete(self, key: str, until: Deadline, rest_s: float | None) -> Steps[bool]:
         """Delete a queue without live claims, and return whether it is gone.

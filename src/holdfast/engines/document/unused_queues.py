@@ -55,10 +55,10 @@ class UnusedQueues:
         self._unused: OrderedDict[str, _Unused] = OrderedDict()
         self._not_before = -NEVER_S
 
-    def note(self, key: str, known: Known[QueueState]) -> None:
-        """Plan or cancel the deletion of a queue, of which ``known`` is the latest copy."""
+    def note(self, key: str, known: Known[QueueState], *, is_left: bool) -> None:
+        """Plan or cancel a queue's deletion. ``known`` is its latest copy. If it ``is_left``, nobody empties it."""
         if known.is_own and known.writes == 1:
-            self._sweeper.owe(key)
+            self._sweeper.owe(key, is_left=is_left)
             self._nudge(self._sweeper.at)
         state, before = known.state, self._unused.get(key)
         if before is not None and before.version == known.version:
