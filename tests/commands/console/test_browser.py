@@ -142,6 +142,24 @@ def test_a_holder_is_killed_and_the_page_shows_who_takes_over(scene: Scene) -> N
         waiter.join()
 
 
+def test_a_namespace_shows_its_engine_a_long_name_and_no_holder_of_a_finished_key(scene: Scene) -> None:
+    key = "charge:customer-8c1f6f0e-5d3a-4a8e:order-0b7e2c44-91aa-4f10:7"
+    with holdfast.connect(scene.server.url, namespace="shop") as hf, hf.lock("stock", ttl_s=600), Browser() as browser:
+        hf.once(key).call(int)
+        console = scene.on.start("console", "--listen", ":0", "--namespace", "shop")
+        assert console.stdout is not None
+        browser.go(console.stdout.readline().decode().strip())
+        browser.until("document.querySelector('#confirm').open")
+        browser.type(TOKEN)
+        browser.press("Enter")
+        browser.until(f"{ROWS}[1]?.includes('nobody: done') && {TOP}[0].startsWith('held1waiting')")
+        header = browser.run("document.querySelector('#engine').textContent")
+        assert header == f"{scene.server.url} (fleet), namespace shop"
+        name = "document.querySelectorAll('#list tbody .name button')[1]"
+        assert browser.run(f"{name}.scrollHeight <= 29 && {name}.scrollWidth <= {name}.clientWidth")
+        assert browser.run(f"{name}.closest('tr').offsetHeight") == 28
+
+
 def test_the_filter_leaves_what_matches(scene: Scene) -> None:
     scene.filter("gpu web-1")
     scene.browser.until("document.querySelector('#count').textContent.startsWith('3 of 4')")

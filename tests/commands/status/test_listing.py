@@ -122,6 +122,14 @@ def test_the_records_of_keys_push_no_lock_out(hf: FakeClient, capsys: pytest.Cap
     assert "zoo" in out(capsys)
 
 
+def test_a_finished_key_is_shown_as_done_and_not_as_held(hf: FakeClient, capsys: pytest.CaptureFixture[str]) -> None:
+    hf.once("paid").call(int)
+    status.print_overview(drive(gather(hf.session)), (), None, "")
+    words = out(capsys).split()
+    assert "done" in words
+    assert "holds" not in words
+
+
 def test_rate_limits_get_a_row_each_and_push_no_lock_out(hf: FakeClient, capsys: pytest.CaptureFixture[str]) -> None:
     for number in range(30):
         assert hf.rate_limit(f"customer:{number}", 100).take()

@@ -62,8 +62,9 @@ def command(client: Client, where: str, browser: bool, **options: Any) -> None:
         raise Unsupported(
             f"the console needs {missing.name}, which is not installed: pip install 'holdfast[console]'"
         ) from None
-    url = click.get_current_context().params.get("engine")
-    engine = str(url) if url else "the embedded engine"
+    context = click.get_current_context()
+    namespace = context.params["namespace"]
+    engine = context.meta["holdfast.engine"] + (f", namespace {namespace}" if namespace else ", no namespace")
     listening = listen(where, ConsoleSettings(engine=engine, **options))
     if listening.settings.token and not os.environ.get(TOKEN):
         purpose = "see the console" if listening.settings.closed else "make changes"

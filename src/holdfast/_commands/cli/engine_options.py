@@ -71,7 +71,7 @@ def engine_options(
         # An engine in memory is refused, since its locks would hold within this process only.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
-            name_engine(url, found.capabilities.scope)
+            click.get_current_context().meta["holdfast.engine"] = name_engine(url, found.capabilities.scope)
         if only_looks(options):
             look_only(found)
         with contextlib.closing((kind or sync.Client)(found, patience_s=patience)) as client:
@@ -102,10 +102,11 @@ def lacks_file(engine: Any) -> bool:
     return is_missing(engine.path)
 
 
-def name_engine(url: str, scope: str) -> None:
-    """Tell the user which engine is in use, and its scope."""
+def name_engine(url: str, scope: str) -> str:
+    """Tell the user which engine is in use, and its scope. Return that text, which has no password."""
     if url == "sqlite://":
         from ...engines.sqlite.engine import default_scope, default_url
 
         url, scope = default_url(), default_scope()
-    say(f"{SecretUrl(url)} ({scope})")
+    say(name := f"{SecretUrl(url)} ({scope})")
+    return name

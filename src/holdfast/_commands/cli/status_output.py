@@ -14,6 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from ..._util.numbers import count
+from ...core.once import MARK
 from ...model import ClaimView, Snapshot
 from ..status.listing import NONE, LockTotals, is_rate_limit
 from ..status.members import ALIVE, MemberStatus
@@ -147,6 +148,8 @@ class StatusTables:
 
     def _cells(self, one: Snapshot, claim: ClaimView) -> tuple[str, ...]:
         state = "holds" if claim.admitted and one.kind != "barrier" else "waits"
+        if one.kind == MARK:
+            state = one.name.partition(":")[0]
         cells = one.kind, printable(one.name), printable(claim.owner), state, span(claim.age_s)
         return (*cells, *[span(claim.remaining_s)] * self.wide, str(claim.token))
 

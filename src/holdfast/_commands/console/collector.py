@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...core.locks import lease as leases
+from ...core.once import MARK
 from ...core.partitions.membership import partition_turnstile
 from ...core.session import Session
 from ...errors import HoldfastError
@@ -251,7 +252,8 @@ class StatusCollector:
                 self._parts[turnstile.address] = snapshot
             elif snapshot.claims:
                 self._turnstiles[turnstile.address] = turnstile
-                self._queues[turnstile.address] = len(snapshot.admitted), len(snapshot.waiting)
+                if turnstile.kind != MARK:
+                    self._queues[turnstile.address] = len(snapshot.admitted), len(snapshot.waiting)
                 locks.append({**lock_as_dict(snapshot), "at": at})
             else:
                 gone.append(turnstile.address)

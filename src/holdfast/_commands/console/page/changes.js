@@ -58,7 +58,7 @@ export async function evict(lock, claim) {
   const { kind, name } = lock;
   const done = await confirm(
     `Evict ${claim.owner}?`,
-    claim.admitted
+    kind === "once" ? `This deletes the record ${kind}:${name}, so its work may run again.` : claim.admitted
       ? `It holds ${kind}:${name}. A run, lead or each first stops its commands. Any other holder learns of this ` +
         "when it renews its lease. Until then it may still act, and is refused only by cells and by other resources " +
         "that check fencing tokens."

@@ -24,12 +24,14 @@ let open = null; // the lock whose details dialog is open
 
 export const set_complete = () => { if (!complete) { complete = stale = true; draw(); } };
 export const address = (one) => `${one.kind}:${one.name}`;
+// Return "done", "begun" or "queued" for a record of `once`, which nobody holds, and "" for a lock.
+const record = (one) => (one.kind === "once" ? one.name.split(":")[0] : "");
 // Return the totals for the top of the page. `unseen` counts the locks whose state the server has not read yet.
 export const total = () => {
   let held = 0, waiting = 0, longest = 0, unseen = 0;
   for (const one of known.values()) {
     unseen += !one.at;
-    held += one.holders > 0;
+    held += one.holders > 0 && !record(one);
     waiting += one.waiting;
     if (one.waiting) longest = Math.max(longest, wait(one));
   }
@@ -69,7 +71,7 @@ const held = (one) => (one.first ? since(one, one.first) : -1);
 const wait = (one) => (one.next ? since(one, one.next) : -1);
 const KEYS = {
   name: (one) => one.name,
-  owner: (one) => one.first?.owner ?? "\uffff",
+  owner: (one) => (one.first && !record(one) ? one.first.owner : "\uffff"),
   age: held,
   waiting: (one) => one.waiting,
   wait,
@@ -78,8 +80,9 @@ const KEYS = {
 function sort_all() {
   stale = false;
   const key = KEYS[sort.by], way = sort.down ? -1 : 1;
-  order = [...known.values()].map((one) => [key(one), one]).sort(([a, one], [b, other]) =>
-    a < b ? -way : a > b ? way : one.name < other.name ? -1 : one.name > other.name ? 1 : 0).map(([, one]) => one);
+  const tie = (one) => `${record(one) ? 1 : 0}${one.name}`; // the records follow the locks
+  order = [...known.values()].map((one) => [key(one), tie(one), one]).sort(([a, one], [b, other]) =>
+    a < b ? -way : a > b ? way : one < other ? -1 : one > other ? 1 : 0).map(([, , one]) => one);
   apply_filter();
 }
 
@@ -157,11 +160,11 @@ function fill(row, one, place) {
   set_text(name.firstChild.firstChild, one.kind);
   set_text(name.firstChild.lastChild, one.name);
   const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
-  set_text(who, one.first ? one.first.owner + more : one.gone ? "free now" : one.at ? "" : "…");
+  set_text(who, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more : one.gone ? "free now" : one.at ? "" : "…");
   set_text(age, one.first ? span(held(one)) : "");
   set_text(waiting, one.waiting ? number(one.waiting) : "");
   set_text(longest, one.next ? span(wait(one)) : "");
-  row.className = one.waiting ? "wanted" : one.gone || !one.at ? "soft" : "";
+  row.className = one.waiting ? "wanted" : one.gone || !one.at || record(one) ? "soft" : "";
 }
 
 // Tell the server which locks are visible. It polls those every second.
@@ -183,11 +186,11 @@ function detail() {
   const one = open;
   set_text(element("detail-title"), address(one));
   const capacity = one.capacity > 1 && one.capacity < 1 << 30 ? `, of ${number(one.capacity)} permits` : "";
-  const queue = `${count(one.holders, "holder")}${capacity}; ${number(one.waiting)} waiting`;
+  const queue = record(one) ? "A record of once. Nobody holds it." : `${count(one.holders, "holder")}${capacity}; ${number(one.waiting)} waiting`;
   set_text(element("detail-text"), one.claims.length ? queue : "Nobody holds or waits for it now.");
   set_rows(element("detail").querySelector("tbody"), one.claims.slice(0, 200), (claim) => [
     claim.owner,
-    claim.admitted ? "holds" : "waits",
+    record(one) || (claim.admitted ? "holds" : "waits"),
     { text: span(since(one, claim)), kind: "number" },
     { text: span(claim.remaining_s - (now() - one.at)), kind: "number" },
     { text: String(claim.token), kind: "number" },

@@ -96,6 +96,12 @@ function figures() {
   });
 }
 
+// Any text may be cut, so a tooltip has all of it.
+document.addEventListener("pointerover", ({ target }) => {
+  const cell = target.closest(".name span, td, summary span, #events span");
+  if (cell) cell.title = cell.textContent;
+});
+
 setInterval(() => {
   if (document.hidden) return;
   tick();
