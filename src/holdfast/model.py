@@ -16,6 +16,9 @@ UNBOUNDED = 1 << 30
 RESIZABLE = "semaphore"
 """The only kind of turnstile whose capacity may change while it is in use."""
 
+MARK = "once"
+"""The kind of the turnstiles that hold the records of `once`. Their claims have no holder, and expire by themselves."""
+
 NEVER_S = float("inf")
 
 

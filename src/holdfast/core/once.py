@@ -30,7 +30,7 @@ from ..errors import (
     other_layout,
     shown,
 )
-from ..model import ClaimView, State, Turnstile, check_name
+from ..model import MARK, ClaimView, State, Turnstile, check_name
 from . import cell as cells
 from . import once_results as results
 from .claim_state import ClaimState, lost_message
@@ -41,8 +41,6 @@ from .session import CLEANUP_S, Session
 from .transactions import transaction_of
 
 CELL = "once:"
-MARK = "once"
-"""The kind of the marks' turnstiles, which no lock can collide with."""
 BEGUN, DONE, QUEUED = "begun:", "done:", "queued:"
 PAUSE_S = 0.1
 HOUR_S = 3600.0

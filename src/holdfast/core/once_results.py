@@ -10,11 +10,8 @@ import dataclasses
 import hashlib
 import json
 from collections.abc import Callable, Sequence
-from datetime import date, time, timedelta
-from decimal import Decimal
 from enum import Enum
 from typing import Any, Protocol
-from uuid import UUID
 
 from .._util.interruptions import raise_interruption
 from ..errors import KeyReused, Misuse, NoResult, shown
@@ -60,7 +57,7 @@ def digest_of(names: bool | Sequence[str], function: Callable[..., Any]) -> byte
 
 def _plain(value: Any) -> object:
     """Return what stands for a value in each process. A `repr` may not, or may leave out what differs."""
-    if isinstance(value, Decimal | UUID | date | time | timedelta | Enum):
+    if isinstance(value, Enum) or type(value).__module__ in ("decimal", "uuid", "datetime"):
         return str(value)
     if isinstance(value, bytes):
         return value.hex()

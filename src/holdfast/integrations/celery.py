@@ -18,11 +18,11 @@ from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
 from ..core.locks.names import call_namer, check_result
 from ..core.locks.options import LockOptions
-from ..core.once import MARK, QUEUED, check_marks, remove_mark, set_mark
+from ..core.once import QUEUED, check_marks, remove_mark, set_mark
 from ..core.session import Session
 from ..core.work import work
 from ..errors import AcquireTimeout, HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from ..model import MAX_NAME_BYTES, Claim, ClaimView, Turnstile, check_name
+from ..model import MARK, MAX_NAME_BYTES, Claim, ClaimView, Turnstile, check_name
 from ..sync import Client, Lease
 
 # Celery has no type annotations

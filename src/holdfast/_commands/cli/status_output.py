@@ -14,8 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from ..._util.numbers import count
-from ...core.once import MARK
-from ...model import ClaimView, Snapshot
+from ...model import MARK, ClaimView, Snapshot
 from ..status.listing import NONE, LockTotals, is_rate_limit
 from ..status.members import ALIVE, MemberStatus
 from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview

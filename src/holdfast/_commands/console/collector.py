@@ -13,11 +13,10 @@ from dataclasses import replace
 from typing import Any
 
 from ...core.locks import lease as leases
-from ...core.once import MARK
 from ...core.partitions.membership import partition_turnstile
 from ...core.session import Session
 from ...errors import HoldfastError
-from ...model import NEVER_S, Snapshot, Turnstile
+from ...model import MARK, NEVER_S, Snapshot, Turnstile
 from ..status.document import document, lock_as_dict
 from ..status.follow import BUSY_SHARE, StatusFollower
 from ..status.members import LeaseLengths

@@ -7,11 +7,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ...core import once
 from ...core.partitions.membership import partition_turnstile
 from ...core.rate_limit import PREFIX
 from ...core.session import Session
-from ...model import NEVER_S, Listed, Snapshot, Turnstile, is_named
+from ...model import MARK, NEVER_S, Listed, Snapshot, Turnstile, is_named
 
 FLEET = ("election", "group", "partitions", "partition")
 """The kinds that are always listed in full. All others count as locks, whose number the caller can limit."""
@@ -88,7 +87,7 @@ def is_rate_limit(one: Turnstile | Snapshot) -> bool:
 
 def _busiest_first(one: Listed) -> tuple[int, int, float, str]:
     is_rate = is_rate_limit(one.turnstile)
-    rank = 2 if is_rate else one.turnstile.kind == once.MARK  # marks push out no lock
+    rank = 2 if is_rate else one.turnstile.kind == MARK  # marks push out no lock
     return rank, -one.waiting, -one.admitted / one.turnstile.capacity if is_rate else 0, one.turnstile.address
 
 

@@ -7,9 +7,8 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from ...core.once import MARK
 from ...errors import OutcomeUnknown, Unavailable
-from ...model import NEVER_S, ClaimStatus, Listed, Turnstile
+from ...model import MARK, NEVER_S, ClaimStatus, Listed, Turnstile
 from ..common.queue_change import ClaimQueue, QueueChange
 from . import anchors
 from .cells import Cells

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from ..._util.private_files import give_to_owner, make_file, make_folder
 from ...contract import LAYOUT
-from ...core.once import MARK
 from ...errors import Misuse, Unsupported, other_layout
+from ...model import MARK
 from . import clock
 from .liveness import LivenessChecks, clients
 
