@@ -215,7 +215,8 @@ class Client(ClientBase):
     ) -> WorkerId:
         """Acquire the smallest free number from 0 to ``count - 1``, until it is released or the client is closed.
 
-        If all are taken, wait for one. Raises `AcquireTimeout` after ``timeout_s`` seconds.
+        If all are taken, wait for one. Raises `AcquireTimeout` after ``timeout_s`` seconds. The number is returned one
+        second after it was acquired, so that ids made of it and the time do not repeat.
         """
         return drive(worker_ids.acquire(self.session, WorkerId, name, count, ttl_s, timeout_s))
 
