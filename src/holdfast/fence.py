@@ -126,7 +126,7 @@ def row(
 
     Raises `Misuse` if there is no such row. Outside a transaction, so does an awaited call; a blocking one warns.
     """
-    is_asyncpg = hasattr(type(cursor), "fetchval") and hasattr(type(cursor), "is_in_transaction")
+    is_asyncpg = all(hasattr(cursor.__class__, name) for name in ("fetchval", "is_in_transaction"))
     if not is_asyncpg and not hasattr(cursor, "rowcount"):
         raise Misuse(
             f"fence.row() takes a cursor or a connection of asyncpg, not {type(cursor).__module__}."

@@ -21,7 +21,7 @@ def must_await(what: str, check: Awaitable[T]) -> Coroutine[Any, Any, T]:
         return await check
 
     # Python's own warning is shown once, bypasses the log, and does not say that data is unprotected.
+    run.__qualname__ = what
     coroutine = run()
-    coroutine.__qualname__ = what
     report = weakref.finalize(coroutine, log.error, "%s was never awaited, so it has checked no fencing token", what)
     return coroutine

@@ -38,13 +38,12 @@ def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
         return _Django(connections) if connections else None
     if given is False:
         return None
-    session = given() if callable(given) and hasattr(given, "registry") else given  # a scoped session
-    if not hasattr(session if blocks else getattr(session, "sync_session", None), "get_nested_transaction") or (
-        blocks and hasattr(session, "sync_session")
-    ):
+    outer: Any = given() if callable(given) and hasattr(given, "registry") else given  # a scoped session
+    session = getattr(outer, "sync_session", outer)
+    if (session is outer) != blocks or not hasattr(session, "get_nested_transaction"):
         kind = "Session" if blocks else "AsyncSession"
         raise Misuse(f"transaction must be an SQLAlchemy {kind}, False or None, not {shown(given)}")
-    return _SqlAlchemy(session if blocks else session.sync_session, blocks)
+    return _SqlAlchemy(session, blocks)
 
 
 # -- Django

@@ -87,7 +87,7 @@ def chain_of(error: BaseException, outer: BaseException | None) -> list[BaseExce
 
 
 def _stated_causes(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
+    if issubclass(type(error), BaseExceptionGroup):
         yield from cast("BaseExceptionGroup[BaseException]", error).exceptions
     if error.__cause__ is not None:
         yield error.__cause__

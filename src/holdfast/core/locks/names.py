@@ -12,7 +12,7 @@ import string
 from collections.abc import Callable
 from contextlib import AsyncContextDecorator, ContextDecorator
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 from ..._util.messages import get_logger
 from ...errors import Misuse
@@ -24,7 +24,7 @@ log = get_logger("holdfast.lock")
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+>")
 """Matches the memory address in Python's default repr of an object, as in ``<Order object at 0x7f3a5c>``."""
 
-_LAZY = (CoroutineType, GeneratorType, AsyncGeneratorType, ContextDecorator, AsyncContextDecorator)
+_LAZY: tuple[type, ...] = (CoroutineType, GeneratorType, AsyncGeneratorType, ContextDecorator, AsyncContextDecorator)
 
 _FORMATTER = string.Formatter()
 
@@ -79,11 +79,11 @@ def check_result(function: Callable[..., Any], result: R, *, is_recorded: bool =
     Behind another decorator, only the result shows that. A function may also return a generator over what it has done,
     so one that is not known to be its own body gets a warning, unless the call ``is_recorded`` as done.
     """
-    if not isinstance(result, _LAZY):
+    if not issubclass(type(result), _LAZY):
         return result
     lazy: Any = getattr(result, "gen", result)  # what `contextmanager` has made
     inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
-    if isinstance(lazy, CoroutineType):
+    if issubclass(type(cast(object, lazy)), CoroutineType):
         is_own = inner is not function and inspect.iscoroutinefunction(inner)
     else:
         is_own = inspect.isgeneratorfunction(inner := inspect.unwrap(inner)) or inspect.isasyncgenfunction(inner)
