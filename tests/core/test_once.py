@@ -421,7 +421,7 @@ def test_a_key_with_other_arguments_is_refused(api: Api, same_arguments: Any, is
     api.run(scenario)
 
 
-@pytest.mark.parametrize(("names", "arguments"), [(True, ()), (True, (object(),)), (["amount"], (1,))], ids=str)
+@pytest.mark.parametrize(("names", "arguments"), [(True, ()), (True, (object(),)), (["amount"], (1,))])
 def test_arguments_that_cannot_be_compared_are_refused_before_the_run(hf: Any, names: Any, arguments: Any) -> None:
     work = (lambda price: pytest.fail("ran")) if arguments else (lambda: pytest.fail("ran"))
     with pytest.raises(Misuse, match="cannot be compared"):

@@ -99,7 +99,7 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
     where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
     # SQLAlchemy sends its own UPDATE too, so a column with `onupdate` would change twice.
     unchanged = {column: column for column in table.c if column.onupdate is not None}
-    store = update(table).where(*where, accepts(fence, token)).values({**unchanged, fence: token})
+    store = update(table).where(*where, accepts(fence, cast(object, token))).values({**unchanged, fence: token})
     if connection.execute(store).rowcount > 0:  # -1 means that the driver does not know
         return
     newest = connection.execute(latest(select(fence).where(*where, fence != token))).scalar()
