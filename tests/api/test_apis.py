@@ -46,6 +46,7 @@ CLASSES = [
     *("Partitions", "Share", "LockSet"),
 ]
 WITHOUT_IO = {
+    "Cell": {"watch"},
     "Client": {
         "lock",
         "locks",

@@ -379,6 +379,11 @@ def test_a_missing_part_of_a_key_is_refused_unless_it_is_meant(hf: Any, recipe: 
     assert getattr(hf, recipe)("{key!s}.", DAY_S)(lambda key: "paid")(missing) == "paid"
 
 
+def test_a_key_with_the_address_of_an_object_is_refused(hf: Any) -> None:
+    with pytest.raises(Misuse, match="with an address"):
+        hf.once("pay:{order}")(lambda order: "paid")(object())
+
+
 @pytest.mark.parametrize("missing", [None, ""])
 def test_nothing_has_a_missing_name(hf: Any, missing: object) -> None:
     for make in "lock", "rwlock", "cell", "group", "election", "once":
@@ -412,7 +417,9 @@ Price = make_dataclass("Price", ["amount"])
 def test_a_key_with_other_arguments_is_refused(api: Api, same_arguments: Any, is_note_compared: bool) -> None:
     async def scenario(hf: Any) -> None:
         pay = hf.once("pay:{key}", same_arguments=same_arguments)(api.function(lambda key, price, note="": note))
-        assert await go(pay("a", Price(Decimal(5)))) == await go(pay(note="", price=Price(Decimal(5)), key="a")) == ""
+        assert (
+            await go(pay("a", Price(Decimal(5)))) == await go(pay(note="", price=Price(Decimal("5.00")), key="a")) == ""
+        )
         with pytest.raises(KeyReused, match="'pay:a' has run with other arguments"):
             await go(pay("a", Price(Decimal(6))))
         with pytest.raises(KeyReused) if is_note_compared else contextlib.nullcontext():
@@ -502,10 +509,9 @@ def test_a_generator_behind_another_decorator_is_refused(api: Api, recipe: str, 
     api.run(scenario)
 
 
-def test_a_generator_that_may_be_a_mere_result_gets_a_warning_but_no_record(hf: Any, caplog: Any) -> None:
+def test_a_generator_that_may_be_a_mere_result_gets_a_warning(hf: Any, caplog: Any) -> None:
     assert list(hf.once_per("a", DAY_S).call(lambda: (number for number in (1, 2)))) == [1, 2]
     assert not caplog.records
     hf.lock("b")(lambda: iter(plain()))()
     assert "after its lock is released" in caplog.text
-    with pytest.raises(Misuse, match="after its lock is released"):
-        hf.once_per("b", DAY_S).call(lambda: iter(plain()))
+    assert [bool(hf.once_per("b", DAY_S).call(lambda: iter(plain()))) for _ in range(2)] == [True, False]

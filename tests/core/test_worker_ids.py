@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import holdfast
 from holdfast import AcquireTimeout
 from holdfast.core import worker_ids
 from tests.support.apis import Api, go
@@ -45,19 +47,25 @@ def test_a_number_is_kept_while_its_process_lives_and_goes_to_a_waiter_after_its
     Api("aio").run(scenario)
 
 
-def test_a_number_is_unused_for_a_second_between_two_holders(api: Api) -> None:
-    async def scenario(hf: Any) -> None:
-        await go((await go(hf.worker_id("w", 1))).release())
+@pytest.mark.parametrize(("engine", "least_s"), [("memory", 0.002), ("sqlite", 1)])
+def test_a_number_is_unused_for_a_while_between_two_holders(engine: str, least_s: float, tmp_path: Path) -> None:
+    with holdfast.connect("memory://rest" if engine == "memory" else f"sqlite:///{tmp_path}/rest.db") as hf:
+        hf.worker_id("w", 1).release()
         released_at = hf.session.runtime.now()
-        again = await go(hf.other().worker_id("w", 1, timeout_s=0))
-        assert again.is_held
-        assert hf.session.runtime.now() >= released_at + 1
+        assert hf.worker_id("w", 1, timeout_s=0).is_held
+        assert hf.session.runtime.now() >= released_at + least_s
 
-    api.run(scenario)
+
+def test_a_worker_id_hardly_moves_the_clock_of_a_test(hf: Any) -> None:
+    lease = hf.lock("other", ttl_s=1, renew=False).acquire()
+    hf.worker_id("w")
+    assert lease.is_held
 
 
 @pytest.mark.parametrize("how", ["lost", "cancelled"])
-def test_a_number_that_ends_before_its_first_use_is_neither_returned_nor_kept(how: str) -> None:
+def test_a_number_that_ends_before_its_first_use_is_neither_returned_nor_kept(how: str, monkeypatch: Any) -> None:
+    monkeypatch.setattr(worker_ids, "REST_S", 50_000.0)
+
     async def scenario(hf: Any) -> None:
         taking = asyncio.create_task(hf.worker_id("w", 1, timeout_s=0))
         await hf.clock.advance(0)

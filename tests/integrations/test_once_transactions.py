@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from django.db import transaction
 from django.test import TestCase
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -51,7 +51,7 @@ class Shop:
     def duplicate(self, key: str = "a") -> object:
         """Return what another caller gets at once."""
         try:
-            return self.hf.once(key, transaction=False, timeout_s=0).call(lambda: "ran")
+            return self.hf.other().once(key, transaction=False, timeout_s=0).call(lambda: "ran")
         except AcquireTimeout:
             return "waits"
 
@@ -100,6 +100,36 @@ def test_a_savepoint_that_is_rolled_back_undoes_only_its_own_keys(shop: Shop) ->
     assert (shop.duplicate("before"), shop.book("inside"), shop.duplicate("again")) == (1, 5, 4)
 
 
+def test_a_key_that_is_forgotten_in_its_transaction_runs_again(shop: Shop) -> None:
+    with shop.atomic():
+        shop.book()
+        assert shop.hf.once("a", transaction=shop.session).forget()
+    assert shop.book() == 2
+
+
+def test_a_thread_does_not_wait_for_its_own_key_in_django(hf: Any) -> None:
+    shop = Shop(hf, None)
+    with transaction.atomic("other"):
+        assert shop.book() == 1
+        with transaction.atomic():
+            assert shop.book() == hf.once("a", transaction=False).call(pytest.fail) == 1
+
+
+def test_a_listener_of_sqlalchemy_that_raises_does_not_cost_the_record(hf: Any, session: Session) -> None:
+    event.listen(session, "after_commit", lambda _: 1 / 0)
+    session.begin()
+    Shop(hf, session).book()
+    with pytest.raises(ZeroDivisionError):
+        session.commit()
+    session.close()
+    assert Shop(hf, session).duplicate() == 1
+
+
+def test_a_connection_is_refused_as_a_transaction(hf: Any, session: Session) -> None:
+    with pytest.raises(Misuse, match="must be an SQLAlchemy Session"):
+        hf.once("a", transaction=session.connection()).call(pytest.fail)
+
+
 def test_outside_a_transaction_a_key_is_recorded_at_once(shop: Shop) -> None:
     assert shop.book() == shop.duplicate() == 1
 
@@ -111,13 +141,13 @@ def test_a_commit_is_no_failure_although_its_record_is(shop: Shop, caplog: pytes
     assert "its work may run again" in caplog.text
 
 
-def test_a_transaction_that_holds_a_key_does_not_wait_for_ever(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_transaction_does_not_wait_for_ever(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recipes, "DEADLOCK_S", 0.0)
     url = f"memory://deadlock-{type(shop.session).__name__}"
     with holdfast.connect(url) as shop.hf, holdfast.connect(url) as other, other.lock("b"), shop.atomic():
-        shop.book("a")
         with pytest.raises(AcquireTimeout):
             shop.book("b")
+        assert shop.book("a") == 1
 
 
 def test_work_that_no_rollback_undoes_can_be_recorded_at_once(hf: Any) -> None:

@@ -27,9 +27,10 @@ class Group(NamedTuple):
 GROUPS = (
     Group("protocols", 75, ("core", "runtime")),
     Group("both APIs", 15, ("api", "testing")),
-    Group("contract", 35, ("contract",), r"\[(memory|redis|sqlite-blocking|store-blocking)\b"),
+    Group("contract", 20, ("contract",), r"\[(memory|redis|sqlite-blocking|store-blocking)\b"),
     Group("Redis", 20, ("engines/redis", "engines/common")),
-    Group("placement", 40, ("placement", "routing")),
+    Group("placement", 40, ("placement",)),
+    Group("routing", 15, ("routing/test_router.py", "routing/test_routes.py", "routing/test_outcomes.py")),
     Group("store", 25, ("store/client", "store/data", "store/node", "store/protocol")),
     Group("simulator", 20, ("simulator/test_seeds.py",), r"\[(memory|store)-(?!redis).*-1\]"),
     Group("one process", 25, ("one_process",)),

@@ -9,7 +9,7 @@ import functools
 import re
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 from ..core import once as recipes
 from ..core.held_leases import Acquisition
@@ -109,7 +109,8 @@ class Once(_OnceBase):
 
     async def forget(self) -> bool:
         """Let the key run again. Return whether anything was recorded."""
-        return await recipes.forget(self._client.session, self._spec.turnstile.name)
+        transaction = cast(KeyRules, self._rules).transaction
+        return await recipes.forget(self._client.session, self._spec.turnstile.name, transaction)
 
 
 class OncePer(_OnceBase):

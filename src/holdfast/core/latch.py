@@ -1,7 +1,7 @@
 """Latches. A record has the parties that have counted down, so a count outlives its process and is made only once.
 
 The record also counts the openings and resets, which tell a slow caller that its round is over. Its field
-"awaited" is a random mark that the first waiter sets: when that is gone, the latch was dropped.
+"awaited" is a random mark that the first count or waiter sets: when that is gone, the latch was dropped.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ async def count_down(session: Session, rules: LatchRules, party: str) -> int:
         left = rules.left(record)
         if not left or id in record["done"].split():
             return {}
-        return {"done": f"{record['done']} {id}", "parties": rules.parties, "opened": record["opened"] + (left == 1)}
+        fields = {"parties": rules.parties, "awaited": record["awaited"] or short_id(session.new_id())}
+        return fields | {"done": f"{record['done']} {id}", "opened": record["opened"] + (left == 1)}
 
     return rules.left(await rules.record.update(session, _in_one_round(counted)))
 
@@ -82,7 +83,7 @@ async def remaining(session: Session, rules: LatchRules) -> int:
 
 async def drop(session: Session, rules: LatchRules) -> bool:
     record = await rules.record.read(session)
-    if record["awaited"] and record["opened"]:
+    if record["opened"]:
         await session.runtime.sleep(LINGER_S)
     return await rules.record.drop(session)
 

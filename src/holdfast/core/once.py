@@ -38,7 +38,7 @@ from .locks import detaching
 from .locks import lease as leases
 from .locks.options import MAX_PAYLOAD, check_ttl, deadline
 from .session import CLEANUP_S, Session
-from .transactions import transaction_of
+from .transactions import Transaction, transaction_of
 
 CELL = "once:"
 BEGUN, DONE, QUEUED = "begun:", "done:", "queued:"
@@ -49,7 +49,7 @@ MONDAY_S = 3 * 86_400
 SLACK_S = 30.0
 LAYOUT = 1
 DEADLOCK_S = 60.0
-"""How long a transaction that holds keys waits for another by default. Two may want each other's."""
+"""How long a call in a transaction waits for its key by default. The key's holder may wait for its rows or keys."""
 
 
 log = get_logger("holdfast.once")
@@ -226,7 +226,8 @@ class PeriodRun(Run):
         self._number: int | None = None
         self.last_run = ""
 
-    async def _is_due(self, stored: bytes | None) -> bool:
+    async def _wait_until_due(self, stored: bytes | None) -> bool:
+        """Return whether the call has to run, given the record. An early one first waits for its period."""
         last: dict[str, Any] | None = None
         if stored:
             try:
@@ -265,11 +266,11 @@ class PeriodRun(Run):
         return True
 
     async def is_done(self) -> bool:
-        return not await self._is_due((await cells.read(self._session, self._cell, ())).value)
+        return not await self._wait_until_due((await cells.read(self._session, self._cell, ())).value)
 
     async def begin(self, lease: ClaimState) -> bool:
         self._lease, self._opening = lease, await cells.open_cell(self._session, self._cell, lease)
-        is_due = await self._is_due(self._opening.value)
+        is_due = await self._wait_until_due(self._opening.value)
         if is_due and self._rules.at_most_once:
             await self._write()
         return is_due
@@ -331,8 +332,16 @@ async def remove_mark(session: Session, name: str, claim_id: str | None = None) 
     return True
 
 
-async def forget(session: Session, name: str) -> bool:
-    return any([await remove_mark(session, prefix + name) for prefix in (BEGUN, DONE)])
+async def forget(session: Session, name: str, transaction: Any = False) -> bool:
+    if earlier := _uncommitted(session, name, transaction_of(transaction, blocks=session.runtime.blocks)):
+        earlier.abort()
+    return any([await remove_mark(session, prefix + name) for prefix in (BEGUN, DONE)]) or earlier is not None
+
+
+def _uncommitted(session: Session, name: str, transaction: Transaction | None) -> KeyRun | None:
+    """Return the run of a key that waits for the caller's own transaction."""
+    found = (waiters.get((session, name)) for waiters in (transaction.waiters if transaction else ()))
+    return next((run for run in found if run is not None and run.keeps_lease), None)
 
 
 class KeyRules(NamedTuple):
@@ -355,7 +364,7 @@ class KeyRun(Run):
         self._rules, self._digest = rules, results.digest_of(rules.same_arguments, function)
         self._transaction = transaction_of(rules.transaction, blocks=session.runtime.blocks)
         self._payload = b""
-        if timeout_s is None and self._transaction is not None and self._transaction.waiters:
+        if timeout_s is None and self._transaction is not None:
             timeout_s = DEADLOCK_S
         super().__init__(session, name, timeout_s)
 
@@ -363,18 +372,13 @@ class KeyRun(Run):
         self.result = results.decode(self._name, payload, self._digest, self._rules.serializer)
 
     async def is_done(self) -> bool:
-        earlier: KeyRun | None = self._transaction.waiters.get(self._key) if self._transaction else None
-        if earlier is not None and earlier.keeps_lease:
+        if earlier := _uncommitted(self._session, self._name, self._transaction):
             self._read(earlier._payload)
         elif found := await _find_mark(self._session, DONE + self._name):
             self._read(found.payload)
         else:
             return False
         return True
-
-    @property
-    def _key(self) -> tuple[Session, str]:
-        return self._session, self._name
 
     async def begin(self, lease: ClaimState) -> bool:
         self._lease, session, rules = lease, self._session, self._rules
@@ -387,14 +391,19 @@ class KeyRun(Run):
     async def finish(self, result: Any) -> None:
         self._payload, wrong = results.encode(result, self._digest, self._rules.serializer)
         self._check_lease()
-        if self._transaction is None or (is_committed := self._transaction.add(self)):
+        transaction = None if self._rules.transaction is False else self._transaction
+        state = "committed" if transaction is None else transaction.add(self)
+        if state == "committed":
             await self._write()
-        elif is_committed is None:
-            self._transaction.waiters[self._key], self.keeps_lease = self, True
+        elif transaction is not None and state == "open":
+            self.keeps_lease = True
+            for waiters in transaction.waiters:
+                waiters[self._session, self._name] = self
         if wrong:
             raise Misuse(
-                f"{self._name!r} has run and will not run again, but its result is no JSON of at most {MAX_PAYLOAD} "
-                f"bytes, nor does a serializer store it in as many ({wrong}): return something plain, such as an id"
+                f"{self._name!r} has run and will not run again{' after its commit' * self.keeps_lease}, but "
+                f"its result is no JSON of at most {MAX_PAYLOAD} bytes, nor does a serializer store it in as many "
+                f"({wrong}): return something plain, such as an id"
             )
         self._read(self._payload)  # the first caller gets what duplicates get
 
@@ -429,8 +438,9 @@ class KeyRun(Run):
 
     async def commit(self) -> None:
         try:
-            await self._write()
-            await self._session.release(self._lease)
+            if self.keeps_lease:  # or else it was forgotten
+                await self._write()
+                await self._session.release(self._lease)
         except HoldfastError as error:  # which the caller would take for a failure of the commit
             log.error("a transaction is committed, but its work may run again: %s", error)
         finally:

@@ -10,6 +10,7 @@ import dataclasses
 import hashlib
 import json
 from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any, Protocol
 
@@ -50,14 +51,18 @@ def digest_of(names: bool | Sequence[str], function: Callable[..., Any]) -> byte
         if not chosen:
             raise TypeError("the function has no arguments")
         text = json.dumps(chosen, sort_keys=True, default=_plain)
-    except (KeyError, TypeError, ValueError) as error:
+    except (KeyError, TypeError, ValueError, OverflowError) as error:
         raise Misuse(f"the arguments cannot be compared ({error!r}): name plain ones in same_arguments") from None
     return hashlib.blake2b(text.encode(), digest_size=12).hexdigest().encode()
 
 
 def _plain(value: Any) -> object:
     """Return what stands for a value in each process. A `repr` may not, or may leave out what differs."""
-    if isinstance(value, Enum) or type(value).__module__ in ("decimal", "uuid", "datetime"):
+    if type(value).__module__ == "decimal":
+        return str(value.as_integer_ratio())  # 10.00 is 10
+    if isinstance(value, datetime) and value.tzinfo is not None:
+        return str(value.astimezone(UTC))
+    if isinstance(value, Enum) or type(value).__module__ in ("uuid", "datetime"):
         return str(value)
     if isinstance(value, bytes):
         return value.hex()

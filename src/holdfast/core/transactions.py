@@ -5,42 +5,40 @@ from __future__ import annotations
 import sys
 import weakref
 from collections.abc import Coroutine, Hashable
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 
 from .._runtime.threads import drive
 from ..errors import Misuse, shown
 
 
 class Waiter(Protocol):
-    """What waits for a transaction. One of its methods is called, unless it is collected with its session."""
+    """What waits for a transaction. It is told of the end, unless it is collected with its session."""
 
     def commit(self) -> Coroutine[Any, Any, None]: ...
 
     def abort(self) -> None:
-        """Must not block, since a finalizer may call it."""
+        """Must not block, since a finalizer may call it. It may be called twice."""
 
 
 class Transaction(Protocol):
     """The transaction that one call runs in."""
 
-    waiters: dict[Hashable, Any]
-    """What earlier calls have added for this transaction, also if that has been aborted with a savepoint."""
+    waiters: list[dict[Hashable, Any]]
+    """What earlier calls have added, for each database. A savepoint's rollback takes nothing out."""
 
-    def add(self, waiter: Waiter) -> bool | None:
-        """Have ``waiter`` told of the end. If that came during the call, return whether it was a commit instead."""
+    def add(self, waiter: Waiter) -> Literal["open", "committed", "rolled back"]:
+        """Have ``waiter`` told of the end, unless that has come during the call."""
 
 
 def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
-    """Return the transaction of an SQLAlchemy session, or for None that of Django, if this thread is in one."""
-    if given is None:
+    """Return the transaction of an SQLAlchemy session, or else that of Django, if this thread is in one."""
+    if given is None or given is False:
         # Django's `TestCase` never commits, so nothing would ever be recorded.
         connections = [one for one in django_connections() if not is_in_test_case(one)] if blocks else []
         return _Django(connections) if connections else None
-    if given is False:
-        return None
     outer: Any = given() if callable(given) and hasattr(given, "registry") else given  # a scoped session
     session = getattr(outer, "sync_session", outer)
-    if (session is outer) != blocks or not hasattr(session, "get_nested_transaction"):
+    if (session is outer) != blocks or not hasattr(session, "identity_map"):
         kind = "Session" if blocks else "AsyncSession"
         raise Misuse(f"transaction must be an SQLAlchemy {kind}, False or None, not {shown(given)}")
     return _SqlAlchemy(session, blocks)
@@ -120,19 +118,20 @@ class _Django:
 
     def __init__(self, connections: list[Any]) -> None:
         self._connections, self._open = connections, len(connections)
-        self.waiters = _Commit.of(connections[0]).waiters
+        self.waiters = [_Commit.of(connection).waiters for connection in connections]
 
-    def add(self, waiter: Waiter) -> None:
+    def add(self, waiter: Waiter) -> Literal["open"]:
         self._waiter = waiter
         for connection in self._connections:
             DjangoEnd(connection, self)
+        return "open"
 
     def end(self, is_committed: bool) -> None:
-        was_open, self._open = self._open, self._open - 1 if is_committed else 0
-        if is_committed and was_open == 1:
-            drive(self._waiter.commit())
-        elif not is_committed and was_open > 0:
+        self._open -= is_committed
+        if not is_committed:
             self._waiter.abort()
+        elif not self._open:
+            drive(self._waiter.commit())
 
 
 # -- SQLAlchemy
@@ -147,7 +146,7 @@ class _SessionEnds:
         self.inside: dict[Waiter, list[Any]] = {}  # each waiter's savepoints and transaction
         self._blocks, self._has_committed = blocks, False
         listen = sys.modules["sqlalchemy.event"].listen
-        listen(session, "after_commit", self._note_commit)
+        listen(session, "after_commit", self._note_commit, insert=True)  # another listener may raise
         listen(session, "after_transaction_end", self._on_end)
 
     def _note_commit(self, _: object) -> None:
@@ -181,17 +180,17 @@ class _SqlAlchemy:
     def __init__(self, session: Any, blocks: bool) -> None:
         if (ends := session.info.get(_SessionEnds)) is None:
             ends = session.info[_SessionEnds] = _SessionEnds(session, blocks)
-        self._session, self._ends, self.waiters = session, ends, ends.waiters
+        self._session, self._ends, self.waiters = session, ends, [ends.waiters]
         self._commits, self._rollbacks = ends.commits, ends.rollbacks
 
-    def add(self, waiter: Waiter) -> bool | None:
+    def add(self, waiter: Waiter) -> Literal["open", "committed", "rolled back"]:
         level = self._session.get_nested_transaction() or self._session.get_transaction()
         if self._ends.commits > self._commits:
-            return True
+            return "committed"
         if level is None:
-            return bool(self._ends.rollbacks == self._rollbacks)
+            return "committed" if self._ends.rollbacks == self._rollbacks else "rolled back"
         levels = self._ends.inside[waiter] = list[Any]()
         while level is not None:
             levels.append(level)
             level = level.parent
-        return None
+        return "open"

@@ -67,7 +67,9 @@ async def acquire(
 
 async def _rest(session: Session, claim_state: ClaimState) -> None:
     try:
-        await leases.wait_lost(session, claim_state, REST_S)
+        # The clients of an engine in memory share a clock, so only its millisecond has to pass.
+        is_local = session.engine.capabilities.engine == "memory"
+        await leases.wait_lost(session, claim_state, REST_S / 500 if is_local else REST_S)
         session.refuse_closed()
     except BaseException as error:
         await session.undo_after(claim_state, error)

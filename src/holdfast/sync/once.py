@@ -10,7 +10,7 @@ import functools
 import re
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 from .._runtime.threads import drive
 from ..core import once as recipes
@@ -110,7 +110,8 @@ class Once(_OnceBase):
 
     def forget(self) -> bool:
         """Let the key run again. Return whether anything was recorded."""
-        return drive(recipes.forget(self._client.session, self._spec.turnstile.name))
+        transaction = cast(KeyRules, self._rules).transaction
+        return drive(recipes.forget(self._client.session, self._spec.turnstile.name, transaction))
 
 
 class OncePer(_OnceBase):

@@ -77,21 +77,22 @@ def check_result(function: Callable[..., Any], result: R, *, is_recorded: bool =
     """Return what ``function`` has returned under a lock. Raises `Misuse` if its body would run only afterwards.
 
     Behind another decorator, only the result shows that. A function may also return a generator over what it has done,
-    so one that is not known to be its own body gets a warning, unless the call ``is_recorded`` as done.
+    so one that is not known to be its own body gets a warning. So does a coroutine, unless the call ``is_recorded``.
     """
     if not issubclass(type(result), _LAZY):
         return result
     lazy: Any = getattr(result, "gen", result)  # what `contextmanager` has made
     inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
-    if issubclass(type(cast(object, lazy)), CoroutineType):
+    if is_coroutine := issubclass(type(cast(object, lazy)), CoroutineType):
         is_own = inner is not function and inspect.iscoroutinefunction(inner)
     else:
         is_own = inspect.isgeneratorfunction(inner := inspect.unwrap(inner)) or inspect.isasyncgenfunction(inner)
     if is_own or getattr(lazy, "__name__", "<genexpr>") != "<genexpr>":
         message = f"the function returned {lazy!r}, which would run after its lock is released: run it inside"
         message += " the function, and for async work use an asyncio lock from holdfast.aio"
-        if is_own or is_recorded:
-            getattr(lazy, "close", bool)()
+        if is_own or (is_recorded and is_coroutine):
+            if is_coroutine:
+                lazy.close()  # or Python warns as well
             raise Misuse(message)
         log.warning("%s", message)
     return result
@@ -145,6 +146,8 @@ def call_namer(name: str, function: Callable[..., Any], *, drops_calls: bool = F
                     f"{_title(called)} was called with {value!r} for {{{field}}} in {name!r}, so all such calls would "
                     f"count as one: give each a key, or write {{{field}!s}} if that is meant"
                 )
+        if drops_calls and _ADDRESS.search(filled):  # the next object may get the same address
+            raise Misuse(f"{name!r} expands to {filled!r}, with an address: use a stable value, such as {{order.id}}")
         if not has_warned and _ADDRESS.search(filled):
             has_warned = True
             log.warning(
