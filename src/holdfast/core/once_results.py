@@ -58,6 +58,8 @@ def digest_of(names: bool | Sequence[str], function: Callable[..., Any]) -> byte
 
 def _plain(value: Any) -> object:
     """Return what stands for a value in each process. A `repr` may not, or may leave out what differs."""
+    if hasattr(value, "model_dump"):  # pydantic
+        return value.model_dump()
     if type(value).__module__ == "decimal":
         return str(value.as_integer_ratio())  # 10.00 is 10
     if isinstance(value, datetime) and value.tzinfo is not None:
@@ -66,8 +68,6 @@ def _plain(value: Any) -> object:
         return str(value)
     if isinstance(value, bytes):
         return value.hex()
-    if hasattr(value, "model_dump"):  # pydantic
-        return value.model_dump()
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
     raise TypeError(f"{type(value).__name__} is no plain value")

@@ -28,6 +28,7 @@ class Transaction(Protocol):
 
     def add(self, waiter: Waiter) -> Literal["open", "committed", "rolled back"]:
         """Have ``waiter`` told of the end, unless that has come during the call."""
+        ...
 
 
 def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
