@@ -20,8 +20,8 @@ class Fleet:
         self.kind = kind
         self.options: dict[str, Any] = {}
 
-    def open(self, nodes: Any = FIVE, **options: Any) -> None:
-        self.ring, self.events = HashRing(nodes), list[hooks.RouteEvent]()
+    def open(self, nodes: Any = FIVE, kind: Any = HashRing, **options: Any) -> None:
+        self.ring, self.events = kind(nodes), list[hooks.RouteEvent]()
         self.errors: dict[str, BaseException] = {}
         self.results: dict[str, object] = {}
         self.sent: list[str] = []

@@ -154,6 +154,14 @@ def test_trials_cost_a_call_neither_budget_nor_one_of_its_tries(fleet: Fleet) ->
     assert fleet.call(key) == third
 
 
+def test_hooks_hear_of_a_change_before_the_call_is_sent(fleet: Fleet) -> None:
+    fleet.put_down("a")
+    fleet.ring.remove_node("a")
+    heard: list[str] = []
+    fleet.call(1, lambda _: heard.append(fleet.events[-1].why))
+    assert heard == ["it is gone"]
+
+
 def test_other_errors_are_raised_at_once_also_while_the_caller_handles_a_connection_error(fleet: Fleet) -> None:
     fleet.errors["a"] = urllib.error.URLError("404")
     try:
@@ -213,6 +221,7 @@ def test_a_hot_key_spills_over_by_the_nodes_weights_and_comes_back(fleet: Fleet)
     fleet.call(key, deeper := lambda _: len(fleet.sent) < 40 and fleet.call(key, deeper))
     assert [Counter(fleet.sent)[node] for node in fleet.ring.get_nodes(key, 3)] == [25, 13, 2]
     assert Counter(fleet.kinds()) == {"spilled": 15}
+    assert {event.node for event in fleet.events} == {"a"}
     assert fleet.call(key) == "a"
 
 

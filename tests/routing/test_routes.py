@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from holdfast import Node
+from holdfast import Maglev, Node
 from tests.routing.fleet import FIVE, Fleet
 
 KEYS = range(1000)
@@ -197,6 +197,17 @@ def test_a_node_that_joins_gets_its_keys_gradually_from_where_they_were(fleet: F
     fleet.ring.remove_node("a")
     fleet.call(1)
     assert all(route.before is None for route in fleet.router._routes._all.values())
+
+
+def test_a_key_waits_for_a_new_node_where_it_was_although_that_is_not_its_second_node(fleet: Fleet) -> None:
+    fleet.open(kind=Maglev)
+    before = fleet.ring.locate(KEYS)
+    fleet.ring.add_node("f")
+    moved = [key for key in KEYS if fleet.ring.get_node(key) == "f"]
+    assert any(fleet.ring.get_nodes(key, 2)[1] != before[key] for key in moved)
+    assert all(fleet.call(key) == before[key] for key in moved)
+    fleet.ring.add_node("g")
+    assert all(fleet.call(key) == before[key] for key in moved if fleet.ring.get_node(key) == "f")
 
 
 def test_a_cold_node_is_better_than_none(fleet: Fleet) -> None:
