@@ -174,7 +174,8 @@ class Routes:
         with self._mutex:
             self._follow()
             if len(call.nodes) - call.free < (self._rules.tries or TRIES) and self._all.keys() - call.nodes:
-                cost = 0 if last.is_trial and len(call.nodes) == 1 else 1  # a trial was the router's idea
+                # A trial was the router's idea. But in an outage of all nodes, the call had nowhere better to go.
+                cost = 0 if last.is_trial and len(call.nodes) == call.free == 1 else 1
                 if self._saved_retries < cost:
                     self._events.add("throttled", last.node, "the retry budget is spent")
                 elif (found := self._choose(call)) is not None:
@@ -208,7 +209,7 @@ class Routes:
             is_astray = bool(self._local) and node != own and (node in self._local) != stays and not self._is_outage
             if is_first and is_resting and not is_astray and _may_test(call, route, now):
                 route.trial_at = route.costly_trial_at = now + MOST_REST_S
-                route.is_on_trial, call.free = True, 1
+                route.is_on_trial, call.free = True, int(not self._is_outage)
                 return self._begin(call, node, now, is_trial=True)
             is_suspect = route.is_down and node != own if is_first else bool(route.why)
             faults = is_resting, is_suspect, self._is_cold(route, call, now), is_astray  # the gravest first
