@@ -143,6 +143,7 @@ class Breaches:
             spreads_until = now if fault.kind in ("forget", "wipe", "reboot", "power cut") else wrong_until
             if not host and fault.size < 0:  # the clock shows times again that it has shown before
                 wrong_until -= fault.size
+                names |= self._used_lately(host)  # which brings back a claim that has expired, but is still stored
             found.append(Breach(assumption, names, now, over, wrong_until + 1.01 * self.claim_s, spreads_until, host))
         return found
 
@@ -200,9 +201,11 @@ class Breaches:
     def _delay(self, assumption: Assumption, over: float, host: str) -> Breach:
         now, until, names = self._environment.scheduler.now, over + self._recovery_s, self._in_use(host)
         # The request that removes a claim may still be under way when its client has forgotten the claim.
-        lately = now - 2 * self.claim_s
-        names |= {name for (user, name), at in self._used_at.items() if host in ("", user) and at >= lately}
-        return Breach(assumption, names, now, over, until, until, host)
+        return Breach(assumption, names | self._used_lately(host), now, over, until, until, host)
+
+    def _used_lately(self, host: str) -> set[str]:
+        lately = self._environment.scheduler.now - 2 * self.claim_s
+        return {name for (user, name), at in self._used_at.items() if host in ("", user) and at >= lately}
 
     def _used(self, host: str, name: str, at: float) -> None:
         self._used_at[host, name] = max(at, self._used_at.get((host, name), at))
