@@ -152,7 +152,7 @@ REMAINING = {
     # FastAPI must await this function, and Python 3.11 has no `inspect.markcoroutinefunction`.
     "integrations/starlette.py": "_is_coroutine",
     # Django has no public way to tell the transaction of a `TestCase` from the application's.
-    "integrations/django/transactions.py": "_from_testcase",
+    "core/transactions.py": "_from_testcase",
     # A signal handler must not wait for a mutex that the interrupted code holds.
     "engines/sqlite/database.py": "_is_owned",
     "engines/sqlite/forking.py": "_is_owned",
