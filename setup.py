@@ -23,6 +23,7 @@ kernel = Extension(
     # Placements are the same on every machine: no multiplication is fused with an addition. (MSVC fuses none.)
     # What debuggers read would be four fifths of the binary.
     extra_compile_args=[] if platform == "win32" else ["-ffp-contract=off", "-g0"],
+    extra_link_args=["-s"] if platform == "linux" else [],  # nor does anybody need the names of its own functions
     py_limited_api=limited,
     optional=True,
 )
