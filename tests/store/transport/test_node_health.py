@@ -8,11 +8,13 @@ import pytest
 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.requests import RequestOrigin, Round, WriteRecords
-from holdfast.store.transport.breakers import FAILURES, MOST_REST_S, RETRIES
 from holdfast.store.transport.node_health import (
+    FAILURES,
     LEAST_TRY_S,
     MAX_RETRY_BUDGET,
+    MOST_REST_S,
     MOST_TRY_S,
+    RETRIES,
     NodeHealth,
 )
 from holdfast.store.transport.round_progress import RoundProgress

@@ -1,7 +1,8 @@
 """Tracks the health of a store's servers for one client, to decide which to ask first and how long to wait. No I/O.
 
 Each server has a circuit breaker, a smoothed mean and deviation of its response times as in TCP, and a failure detector
-for its answers to probes.
+for its answers to probes. A server that fails rests. Then one request tests it, and each failed trial doubles the rest.
+Only a share of the servers is avoided, and never all: if most seem to be down, the fault is more likely the client's.
 """
 
 from __future__ import annotations
@@ -12,7 +13,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
 from ..data.record import GRACE_MS
-from .breakers import FAILURES, Breaker, Breakers
+
+FAILURES = 3
+"""After how many late answers in a row a node rests."""
+
+LEAST_REST_S, MOST_REST_S = 0.1, 3.0
+
+RETRIES = 0.2
+"""The retries or hedges that each request earns."""
 
 MOST_TRY_S = 0.1
 """The default of the store's ``try_s``: the longest timeout of a first request. Retries and large ones may get more."""
@@ -42,7 +50,7 @@ PROBE_S = 1.0
 """The approximate interval between probes."""
 
 
-class NodeVitals(Breaker):
+class NodeVitals:
     """What a client knows about the speed and the failures of one server."""
 
     __slots__ = (
@@ -50,15 +58,23 @@ class NodeVitals(Breaker):
         "aside_until",
         "detector",
         "deviation_s",
+        "error",
+        "failures",
         "is_hinted",
+        "is_on_trial",
         "mean_s",
         "missed_at",
+        "openings",
         "probed_at",
         "suspect_at",
+        "try_again_at",
     )
 
     def __init__(self) -> None:
-        super().__init__()
+        self.failures = self.openings = 0  # both in a row
+        self.error: Exception | None = None
+        self.try_again_at = 0.0
+        self.is_on_trial = False
         self.mean_s = FIRST_S
         self.deviation_s = FIRST_S / 2
         self.answered_at = -math.inf
@@ -70,7 +86,7 @@ class NodeVitals(Breaker):
         self.missed_at = -math.inf
 
 
-class NodeHealth(Breakers[NodeVitals]):
+class NodeHealth:
     """What a client knows about the speed and the failures of a store's servers."""
 
     def __init__(
@@ -87,8 +103,9 @@ class NodeHealth(Breakers[NodeVitals]):
                 "max_ejected (the largest fraction of the nodes that may be avoided after failures) must be from "
                 f"0 to 1, not {max_ejected!r}"
             )
-        super().__init__(NodeVitals, now, random, max_ejected)
-        super().update(names)
+        self.now, self._random, self._max_ejected = now, random, max_ejected
+        self._all = {name: NodeVitals() for name in names}
+        self._down: dict[str, NodeVitals] = {}  # those whose breaker is open
         self._most_try_s = most_try_s
         self._suspect_from = math.inf
         self._aside_until = -math.inf
@@ -106,12 +123,26 @@ class NodeHealth(Breakers[NodeVitals]):
         self.ahead_ms: dict[str, int] = {}
         """How far each server's clock was ahead of the nodes' time at its last probe."""
         self._compared_ms: dict[str, int] = {}
-        self._saved_retries = self._most_retries = MAX_RETRY_BUDGET
+        self._saved_retries = MAX_RETRY_BUDGET
 
     def update(self, names: Iterable[str]) -> None:
-        super().update(names)
+        """Set the nodes, and keep what is known of those that stay."""
+        self._all = {name: self._all.get(name) or NodeVitals() for name in names}
+        self._down = {name: vitals for name, vitals in self._all.items() if vitals.openings}
         self.refusing = self.refusing.intersection(self._all)
         self._compared_ms = {}
+
+    def count_request(self) -> None:
+        """Credit the retry budget for a new request."""
+        if self._saved_retries < MAX_RETRY_BUDGET:
+            self._saved_retries += RETRIES
+
+    def may_retry(self) -> bool:
+        """Take one retry from the budget. Return False if there is none."""
+        if self._saved_retries < 1:
+            return False
+        self._saved_retries -= 1
+        return True
 
     def answered(self, name: str, took_s: float) -> None:
         vitals = self._all.get(name)
@@ -131,8 +162,9 @@ class NodeHealth(Breakers[NodeVitals]):
             if vitals.openings:
                 # It got no writes while it rested, so let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
-            vitals.is_hinted = False
-            self._close(name, vitals)
+            vitals.failures = vitals.openings = 0
+            vitals.is_hinted, vitals.is_on_trial, vitals.error = False, False, None
+            self._down.pop(name, None)
 
     def probe_answered(self, name: str) -> None:
         vitals = self._all.get(name)
@@ -153,6 +185,21 @@ class NodeHealth(Breakers[NodeVitals]):
     def failed(self, name: str, error: Exception) -> None:
         """Record that the connection to a server broke, or could not be opened."""
         self._count_failure(name, 1, error)
+
+    def _count_failure(self, name: str, tolerated: int, error: Exception | None) -> None:
+        """Count a failure. A rest begins after ``tolerated`` failures in a row."""
+        vitals = self._all.get(name)
+        if vitals is None:
+            return
+        vitals.failures += 1
+        vitals.error = error or vitals.error
+        now = self.now()
+        if vitals.failures < tolerated or (not vitals.is_on_trial and now < vitals.try_again_at):
+            return
+        rest_s = min(MOST_REST_S, LEAST_REST_S * 2.0 ** min(vitals.openings, 10)) * (0.5 + self._random() / 2)
+        vitals.openings += 1
+        vitals.try_again_at, vitals.is_on_trial = now + rest_s, False
+        self._down[name] = vitals
 
     def refused_write(self, name: str) -> None:
         vitals = self._all.get(name)
@@ -288,4 +335,5 @@ class NodeHealth(Breakers[NodeVitals]):
                 resting.append((vitals.try_again_at, name))
             else:
                 vitals.try_again_at, vitals.is_on_trial = now + 2 * self._most_try_s, True
-        return self._avoidable(resting)
+        most = min(len(self._all) - 1, math.floor(len(self._all) * self._max_ejected))
+        return frozenset(name for _, name in sorted(resting, reverse=True)[: max(0, most)])  # whose rests end last
