@@ -27,6 +27,9 @@ class StubSocket:
 
     def settimeout(self, timeout_s: float) -> None: ...
 
+    def fileno(self) -> int:
+        return -1
+
     def close(self) -> None: ...
 
 
