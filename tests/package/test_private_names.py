@@ -157,8 +157,8 @@ REMAINING = {
     "engines/sqlite/database.py": "_is_owned",
     "engines/sqlite/forking.py": "_is_owned",
     "engines/zookeeper/connection.py": "_is_owned",
-    # The documented way to the stacks of other threads.
-    "_runtime/call_stack.py": "_current_frames",
+    # The documented ways to the stacks of this thread and of others.
+    "_runtime/call_stack.py": "_current_frames _getframe",
 }
 """What remains besides `USES`, whose libraries have no public way to do what is needed."""
 

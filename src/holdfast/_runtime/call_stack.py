@@ -13,7 +13,8 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
-from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR, currentframe, getattr_static
+from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR, getattr_static
+from itertools import filterfalse
 from types import AsyncGeneratorType, CodeType, FrameType, GeneratorType
 from typing import Any, cast
 
@@ -34,13 +35,14 @@ class Origin:
     __slots__ = ("_generators", "_job", "frame")
 
     def __init__(self, *, is_statement: bool) -> None:
-        frame = next((one for one in _frames() if not _is_ours(one)), None) if is_statement else None
+        frames = _frames()
+        frame = next(filterfalse(_is_ours, frames), None) if is_statement else None
         self.frame = None if frame is None or _module(frame) == "contextlib" else frame
         """That of the ``with`` statement."""
-        self._job = _job()
+        self._job = _job(frames)
         # A fixture of pytest is like a block around its test.
         is_fixture = "pytest" in sys.modules and os.environ.get("PYTEST_CURRENT_TEST", "").endswith("(setup)")
-        self._generators = _generators() if self.frame is not None and not is_fixture else []
+        self._generators = _generators(frames) if self.frame is not None and not is_fixture else []
 
     @property
     def may_move(self) -> bool:
@@ -48,23 +50,27 @@ class Origin:
         return self.frame is not None and bool(self.frame.f_code.co_flags & _GENERATOR)
 
     def encloses_caller(self) -> bool:
-        return self.frame is not None and self.frame in _frames()
+        frame: FrameType | None = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
+        while frame is not None and frame is not self.frame:
+            frame = frame.f_back
+        return frame is not None
 
     def seems_other_work(self) -> bool:
         """Return whether the caller, which is in the same thread, runs another job, or another generator."""
-        if self._generators and self._generators[0] not in map(_place, _frames()):
-            asking = _generators()
+        frames = _frames()
+        if self._generators and self._generators[0] not in map(_place, frames):
+            asking = _generators(frames)
             if asking and asking[0] not in self._generators:  # the generators that consume it are the same work
                 return True
         if self._job is None:
             return False
         # Some code of a job runs after the call that marks it, such as a response that uWSGI streams.
-        running = _job()
+        running = _job(frames)
         return self._job() is None if running is None else running is not self._job
 
 
 def is_in_job() -> bool:
-    return _job() is not None
+    return _job(_frames()) is not None
 
 
 def is_suspended(exit_call: object) -> bool:
@@ -113,12 +119,12 @@ def named_by(threads: set[threading.Thread]) -> Iterator[Any]:
 
 
 def _frames() -> list[FrameType]:
-    """Return the frames of the running thread, from the inside out."""
+    """Return the frames of the running thread outside the caller, whose own would refer to itself through the list."""
     found: list[FrameType] = []
-    frame = currentframe()
-    while frame := frame and frame.f_back:
-        if frame.f_globals is not globals():  # one of these would refer to itself through the list
-            found.append(frame)
+    frame = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage]
+    while frame is not None:
+        found.append(frame)
+        frame = frame.f_back
     return found
 
 
@@ -135,11 +141,11 @@ def _is_ours(frame: FrameType) -> bool:
     return _module(frame).startswith("holdfast.") and frame.f_code.co_name != "locked"
 
 
-def _generators() -> list[_Place]:
+def _generators(frames: list[FrameType]) -> list[_Place]:
     """Return the generator that asks for a lock, and then those that it runs in. Return none if a function asks."""
     found: list[_Place] = []
     is_asker_known = False
-    for frame in _frames():
+    for frame in frames:
         code = frame.f_code
         if code.co_flags & _GENERATOR and code.co_name != "<genexpr>":
             found.append(_place(frame))
@@ -156,15 +162,15 @@ class _Job:
     """What marks a job or a request. It is kept where it ends with that, since hosts reuse their objects."""
 
 
-def _job() -> weakref.ref[Any] | None:
+def _job(frames: list[FrameType]) -> weakref.ref[Any] | None:
     """Return a reference to what marks the outermost job or request that this thread is running, if there is any."""
-    frames = _frames()[::-1]
-    modules = [*map(_module, frames), ""]
+    inwards = frames[::-1]
+    modules = [frame.f_globals.get("__name__") for frame in inwards] + [""]
     # asgiref runs one request of Django in several jobs of a pool, with a context that is the request's.
     loops = _LOOPS[1:] if "asgiref.sync" in modules else _LOOPS
-    for at, frame in enumerate(frames):
+    for at, frame in enumerate(inwards):
         if modules[at] in loops and modules[at + 1] == modules[at]:
-            return weakref.ref(frames[at + 1].f_locals.setdefault("holdfast.job", _Job()))
+            return weakref.ref(inwards[at + 1].f_locals.setdefault("holdfast.job", _Job()))
         # A server that is written in C calls the application directly, whatever that names its arguments.
         if frame.f_code.co_argcount > 1 and (at == 0 or "environ" in frame.f_code.co_varnames):
             for value in list[Any](frame.f_locals.values()):
