@@ -35,7 +35,7 @@ class Block:
     """None if ``__enter__`` was called by hand."""
     manager: Any = None
     entry: Any = None
-    _alarms: list[object] | None = None
+    _alarms: tuple[object, object] | None = None
 
     def begin(self, manager: Any, entry: Any) -> None:
         self.manager, self.entry = manager, entry
@@ -44,7 +44,8 @@ class Block:
         elif self.is_guarded and (call := self.exit_call()) is not None:
             # Ctrl-C or a time limit can strike before the first line of `exit`, where no `try` catches it. But Python
             # then drops the callable. Each alarm goes off by itself, so another interruption stops only one.
-            self._alarms = [weakref.ref(call, self._finish), weakref.ref(call, self._finish)]
+            finish = self._finish
+            self._alarms = weakref.ref(call, finish), weakref.ref(call, finish)
 
     def end(self) -> Any:
         """Return the entry, which the caller has to undo."""
@@ -76,15 +77,11 @@ class Block:
                 log.debug("at the end of a `with` block that failed: %r", error)
 
 
-def _nothing() -> None:
-    return None
-
-
 class _Lookups(threading.local):
     def __init__(self) -> None:
         # The blocks that are about to begin. There are several if a signal handler has come before an `__enter__`.
         self.blocks: deque[Block] = deque(maxlen=4)
-        self.by_hand: Callable[[], Block | None] = _nothing  # the last block that was entered by hand
+        self.by_hand: weakref.ref[Block] | None = None  # the last block that was entered by hand
 
 
 _local = _Lookups()
@@ -105,6 +102,14 @@ def entering(manager: object) -> Block:
     return Block()
 
 
+def _follows_entry_by_hand(manager: object, kind: Any) -> bool:
+    """Return whether this lookup of an exit is the first since the running work entered ``manager`` by hand."""
+    last, _local.by_hand = _local.by_hand, None
+    if last is None or (block := last()) is None:
+        return False
+    return type(block.manager) is kind and manager in (None, block.manager) and block.owner is strands.running()
+
+
 class BlockExit(partial[Any]):
     """A decorator for ``__exit__``. That then serves only the blocks that were entered by hand, and ``_exit`` the rest.
 
@@ -121,13 +126,7 @@ class BlockExit(partial[Any]):
         return made
 
     def __get__(self, manager: Any, kind: Any = None) -> Any:
-        by_hand, _local.by_hand = _local.by_hand(), _nothing
-        if (
-            by_hand
-            and type(by_hand.manager) is kind
-            and manager in (None, by_hand.manager)
-            and by_hand.owner is strands.running()
-        ):
+        if _local.by_hand is not None and _follows_entry_by_hand(manager, kind):
             # This may be for the block that is open already, as in `ExitStack.push`, and not for the next.
             return self.func if manager is None else MethodType(self.func, manager)
         if manager is None:

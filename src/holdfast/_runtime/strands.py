@@ -40,16 +40,12 @@ def running() -> Strand:
     except AttributeError:
         _local.life = _Life()
         thread = _local.strand = Strand(_local.life)
-    if (task := _running_task()) is None:
-        return thread
-    return _of_tasks.get(task) or _of_tasks.setdefault(task, Strand(task, thread))
-
-
-def _running_task() -> Any:
     # A library that nobody has imported runs no task, and a blocking program should not pay for its import.
     try:
         if (asyncio := sys.modules.get("asyncio")) and (loop := asyncio._get_running_loop()):
-            return asyncio.current_task(loop)
-        return sys.modules["trio"].lowlevel.current_task() if "trio" in sys.modules else None
+            task = asyncio.current_task(loop)
+        else:
+            task = sys.modules["trio"].lowlevel.current_task() if "trio" in sys.modules else None
     except (RuntimeError, AttributeError):  # it runs nothing here, or is still being imported
-        return None
+        task = None
+    return thread if task is None else _of_tasks.get(task) or _of_tasks.setdefault(task, Strand(task, thread))

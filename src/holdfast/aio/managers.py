@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable
 from typing import Any, Generic, Self, TypeVar
 
 from .._runtime import blocks
@@ -32,7 +33,7 @@ class Acquired(ABC, Generic[L]):
         await self._exit(self._entered_by_hand(), error)
 
     @abstractmethod
-    async def _enter(self, block: blocks.Block) -> L: ...
+    def _enter(self, block: blocks.Block) -> Awaitable[L]: ...
 
     @abstractmethod
     async def _exit(self, entry: Any, error: BaseException | None) -> None: ...

@@ -131,8 +131,10 @@ class AsyncLeaseBase(LeaseBase):
         if canceller is None:
             return False
         self._canceller = None
-        with contextlib.suppress(ValueError):  # a reentrant lock's claim outlasts its inner blocks
-            self._claim_state.on_lost.remove(canceller.fire)
+        try:  # noqa: SIM105 (faster)
+            self._claim_state.on_lost.remove(canceller.fire)  # a reentrant lock's claim outlasts its inner blocks
+        except ValueError:  # it has been called
+            pass
         return canceller.disarm(error)
 
     async def _end_cancelled(self, leaving: Awaitable[None], error: BaseException | None) -> NoReturn:

@@ -179,7 +179,6 @@ class ClaimState(Listeners):
         turnstile: Turnstile,
         claim: Claim,
         mailbox: Mailbox,
-        *,
         renews: bool,
         max_hold_s: float | None,
         ends_when_unsure: bool = False,
@@ -189,7 +188,7 @@ class ClaimState(Listeners):
         expires: bool = True,
         mutex: AbstractContextManager[object] = _ALONE,
     ) -> None:
-        super().__init__(mailbox)
+        Listeners.__init__(self, mailbox)
         self.turnstile, self.claim, self.renews, self.max_hold_s = turnstile, claim, renews, max_hold_s
         self.ends_when_unsure, self._engine, self._expires, self._mutex = ends_when_unsure, engine, expires, mutex
         self.guards, self.stop_s = guards, stop_s
@@ -304,7 +303,8 @@ class ClaimState(Listeners):
     def _end(self, event: ClaimEvent, why: str, now: float, leave_at: float = NEVER_S) -> Effects:
         """Take a step that may end the claim, which then has to be left at ``leave_at``."""
         steps, effects = _STEPS[event], _NOTHING
-        until = self.leave_until if self.leave_until < NEVER_S else self._kept_until(now)
+        if (until := self.leave_until) == NEVER_S and self._expires:  # after its expiry, no leave is needed
+            until = self.deadline if self.deadline < NEVER_S and self.phase is not ASKING else now + self.claim.ttl_s
         with self._mutex:  # as in `_step`; and no interruption comes between the end and the note that a leave is owed
             if self.phase in steps:
                 self.why = self.why if self.phase in _ENDS else why
@@ -315,11 +315,6 @@ class ClaimState(Listeners):
     def _stopped_at(self, now: float) -> float:
         """Return when an ended claim may be left. A leader whose lease has run out gets all of its ``stop_s``."""
         return max(now, self.deadline + self.stop_s) if self.stop_s and self.admitted and now >= self.deadline else now
-
-    def _kept_until(self, now: float) -> float:
-        if not self._expires:
-            return NEVER_S
-        return self.deadline if self.deadline < NEVER_S and self.phase is not ASKING else now + self.claim.ttl_s
 
     # -- Requests and replies
 

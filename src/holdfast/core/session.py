@@ -77,18 +77,19 @@ class Session(EngineClient):
         """Return the state of a new claim, or of the existing ``claim``. Nothing is sent yet."""
         runtime, engine = self.runtime, self.engine.capabilities
         is_anchored = engine.anchors_partitions and turnstile.kind == "partition"
+        # Keywords would make this call, which each acquisition has, take twice as long.
         claim_state = ClaimState(
             turnstile,
             claim or Claim(self.new_id(), weight, ttl_s, runtime.inbox, self.owner, payload),
             mailbox or runtime.mailbox(),
-            renews=renews,
-            max_hold_s=max_hold_s,
-            ends_when_unsure=ends_when_unsure,
-            guards=guards and weight > 0,
-            stop_s=stop_s,
-            engine=engine.engine,
-            expires=self._claims_expire and not is_anchored,
-            mutex=self._steps_mutex,
+            renews,
+            max_hold_s,
+            ends_when_unsure,
+            guards and weight > 0,
+            stop_s,
+            engine.engine,
+            self._claims_expire and not is_anchored,
+            self._steps_mutex,
         )
         if self.hooks:
             claim_state.life = self.new_life()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import warnings
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar
 
 from .._runtime.blocks import Block
 from .._runtime.strands import Strand
@@ -83,7 +83,7 @@ class Lock(Acquired[Lease]):
             if waits and (spec.key in held.by_key or spec.turnstile.kind == "rwlock"):
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
-                lease, sticky = StickyLease(session, use := StickyUse(), spec.on_unsure), session.sticky_leases
+                lease, sticky = StickyLease(session, use := StickyUse(), spec.on_unsure), session.sticky_leases  # type: ignore[arg-type]
                 is_held = sticky.reuse(use, spec) or drive(sticky.acquire(use, spec, waits_s, waits=waits))
             else:
                 lease = Lease(session, claim_state := leases.new_claim_state(session, spec), spec.on_unsure)
@@ -139,23 +139,23 @@ class Lock(Acquired[Lease]):
         return drive(claimants.look(self._client.session, self._spec.turnstile, admitted=False))
 
     def _enter(self, block: Block) -> Lease:
-        if self._spec.on_busy == "skip":
+        if (on_busy := self._spec.on_busy) == "skip":
             warnings.warn(
                 f"{self!r}: on_busy='skip' cannot skip a block, so it waits; use try_acquire()", RuntimeWarning, 3
             )
-        return cast(Lease, self._enter_or_skip(block, waits=self._spec.on_busy != "raise"))
+        return self._enter_unless_busy(block) if on_busy == "raise" else self._acquire(None, block)  # type: ignore[return-value]
 
-    def _enter_or_skip(self, block: Block, *, waits: bool) -> Lease | None:
-        """Acquire the lock for a block. Unless it ``waits``, do as ``on_busy`` says, and return None to skip it."""
+    def _enter_unless_busy(self, block: Block) -> Lease | None:
+        """Acquire the lock for a block. If it is taken, do as ``on_busy`` says: raise, or return None to skip."""
         spec = self._spec
         try:
-            if not waits and (spec.timeout_s is None or self._client._held_leases.stuck(spec.key, for_ever=False)):
-                if (lease := self._acquire(None, block, waits=False)) is None:
-                    raise AcquireTimeout(f"{spec.turnstile.address} is taken by another holder")
-                return lease
-            return self._acquire(None, block)
+            if spec.timeout_s is not None and not self._client._held_leases.stuck(spec.key, for_ever=False):
+                return self._acquire(None, block)
+            if (lease := self._acquire(None, block, waits=False)) is None:
+                raise AcquireTimeout(f"{spec.turnstile.address} is taken by another holder")
+            return lease
         except AcquireTimeout:
-            if waits or spec.on_busy == "raise":
+            if spec.on_busy == "raise":
                 raise
             return None
 
@@ -200,7 +200,7 @@ class _Call(Acquired[Lease | None]):
 
     def _enter(self, block: Block) -> Lease | None:
         lock = self._lock
-        return lock._enter_or_skip(block, waits=lock._spec.on_busy == "wait")
+        return lock._acquire(None, block) if lock._spec.on_busy == "wait" else lock._enter_unless_busy(block)
 
     def _exit(self, entry: Acquisition | None, error: BaseException | None) -> None:
         if entry is not None:

@@ -155,7 +155,10 @@ class KeptLease:
                     self._pass_on(None, claim_state)  # the interrupted call may not have scheduled its release
                 use.over = "released"
                 return None
-            use.leaves_lease = self._may_stay(claim_state)
+            now = self._session.runtime.now()
+            # An extended lease no longer ends as its options say.
+            is_spent = claim_state.is_extended or claim_state.ended or claim_state.is_over(now)
+            use.leaves_lease = self.claim_state is claim_state and now < self.yield_at and not is_spent
             if not use.leaves_lease:
                 self._pass_on(use, None)
                 return claim_state
@@ -172,13 +175,6 @@ class KeptLease:
         if claim_state.watchers:
             nudge(claim_state.watchers)
         return None
-
-    def _may_stay(self, claim_state: ClaimState) -> bool:
-        """Return whether a lease can be kept after its present use."""
-        now = self._session.runtime.now()
-        is_over = claim_state.ended or claim_state.is_over(now)
-        # An extended lease no longer ends as its options say.
-        return self.claim_state is claim_state and now < self.yield_at and not (claim_state.is_extended or is_over)
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
         """End a failed attempt. Return its claim if that cannot be reused: the caller must withdraw it."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import weakref
-from typing import cast
 
 from ..._util import forks
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
@@ -182,9 +181,6 @@ class StickyBase(LeaseBase):
     __slots__ = ()
 
     _claim_state: StickyUse  # type: ignore[assignment]
-
-    def __init__(self, session: Session, use: StickyUse, on_unsure: str = "pass") -> None:
-        super().__init__(session, cast(ClaimState, use), on_unsure)
 
     def _release_if_collected(self) -> None:
         # Unlike `__del__`, this runs no code after a release. Python would swallow a time limit or Ctrl-C there.

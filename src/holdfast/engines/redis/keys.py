@@ -60,6 +60,7 @@ class RedisKeys:
         self.prefix = f"{CHANNELS}{{{quote(namespace).replace(':', '%3A')}:"
         """What the names of all keys of this namespace start with."""
         self._last_token = f"{self.prefix}}}:t".encode()
+        self._packed_last_token = bulk(self._last_token)
         self.of_turnstile = lru_cache(maxsize=1 << 14)(self._of_turnstile)
         self.of_lock = lru_cache(maxsize=1 << 14)(self._of_lock)
 
@@ -99,10 +100,11 @@ class RedisKeys:
 
     def _of_lock(self, address: str) -> RedisLockKeys:
         name = self._name(address).encode()
-        return RedisLockKeys(bulk(name + b":h"), self._pack_last_token(name), bulk(name + b":t"))
+        key = b"$%d\r\n%b:" % (len(name) + 2, name)
+        return RedisLockKeys(key + b"h\r\n", self._pack_last_token(name), key + b"t\r\n")
 
     def _pack_last_token(self, name: bytes) -> bytes:
-        return bulk(self.last_token_in(slot_of_channel(name)) if self.by_slot else self._last_token)
+        return bulk(self.last_token_in(slot_of_channel(name))) if self.by_slot else self._packed_last_token
 
     def pack(self, address: str) -> bytes:
         """Return a turnstile's five keys, encoded. They are not cached, since a listing or renewal would flood the
