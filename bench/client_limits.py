@@ -60,12 +60,11 @@ def compare(title: str, rows: dict[str, tuple[Run, int]], rounds: int) -> str:
     return f"### {title}\n\n" + table(["", "µs", "× the first", "CPU µs", "× the first"], body)
 
 
-def blocks(lock: AbstractContextManager[Any], body: Callable[[], object] | None = None) -> Run:
+def blocks(lock: AbstractContextManager[Any]) -> Run:
     def run(count: int) -> None:
         for _ in range(count):
             with lock:
-                if body is not None:
-                    body()
+                pass
 
     return run
 
@@ -115,11 +114,17 @@ def free_lock(url: str, rounds: int) -> str:
             by_hand.pair()
             descriptors.check()
 
+        def requests() -> None:
+            claim = Claim(hf.session.new_id(), 1, 15.0, link.inbox, "by hand")
+            link.call(engine.enter(turnstile, claim, False), 5)
+            link.call(engine.leave(turnstile, claim.id, False), 5)
+
+        engine, link, turnstile = hf.session.engine, hf.session.runtime.link, Turnstile("lock", "requests", 1)
         rows = {
             "the bare wire": (calls(ByHand(bare, packed).pair), 100),
             "holdfast": (blocks(hf.lock("free")), 100),
             "part: the wire, with timeouts and checks of descriptors": (calls(checked), 100),
-            "part: the same in the block of a kept lease": (blocks(hf.lock("kept", sticky=True), checked), 100),
+            "part: its two requests, without a lease": (calls(requests), 100),
         }
         return compare("A free lock", rows, rounds)
 

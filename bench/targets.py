@@ -122,6 +122,8 @@ def _redis(found: Found) -> Iterator[Aim]:
     mine, theirs = (found.server.get(name, {}).get(IN_COMMANDS) for name in ("holdfast", REDIS_PY))
     yield _at_most("a free lock: time in commands", 2, f" × {REDIS_PY}", _ratio(mine, theirs))
     yield _free_lock(found, 1.7, "the same by hand")
+    faster = _ratio(found.pairs.get(REDIS_PY), found.pairs.get("holdfast"))
+    yield _at_least("a free lock: pairs a second", 2, f" × {REDIS_PY}", faster)
     faster = _ratio(found.pairs.get(REDIS_PY), found.pairs.get("holdfast, sticky"))
     yield _at_least("a sticky lock taken again", 100, f" × as fast as {REDIS_PY}", faster)
     for inside_s in (0.0, 0.001):
